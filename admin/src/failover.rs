@@ -75,9 +75,11 @@ impl ControlNodes {
     /// Switches to the first node, from the current one on, that responds and accepts the token. An isolated node is
     /// the last choice.
     pub async fn search(&self, authorization: &MetadataValue<Ascii>) -> NodeSearch {
-        let (count, first) = (self.channels.len(), self.current.load(Relaxed));
-        let (mut untried, mut probes, mut search) =
-            (first..first + count, FuturesUnordered::new(), NodeSearch::default());
+        let count = self.channels.len();
+        let first = self.current.load(Relaxed);
+        let mut untried = first..first + count;
+        let mut probes = FuturesUnordered::new();
+        let mut search = NodeSearch::default();
         loop {
             if let Some(index) = untried.next().map(|index| index % count) {
                 let probed = probe(self.channels[index].1.clone(), authorization.clone());
@@ -229,7 +231,8 @@ impl FailoverChannel {
     }
 
     async fn read(&self, mut node: usize, request: http::Request<Bytes>) -> Response {
-        let (mut tried, mut calls) = (Vec::new(), FuturesUnordered::new());
+        let mut tried = Vec::new();
+        let mut calls = FuturesUnordered::new();
         loop {
             if !tried.contains(&node) {
                 tried.push(node);

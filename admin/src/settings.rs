@@ -183,7 +183,8 @@ impl TopicSettings {
             return Ok(());
         }
         if !keeps_unworked {
-            let (topic, keeps_unworked) = (config.name.clone(), Some(false));
+            let topic = config.name.clone();
+            let keeps_unworked = Some(false);
             let request = control.request(wire::AlterTopicRequest { topic, keeps_unworked, ..Default::default() });
             control.client().alter_topic(request).await?;
         }
@@ -222,7 +223,8 @@ async fn find_schedule(client: &Client, name: &str) -> Result<Option<wire::Sched
 
 impl From<wire::Schedule> for Schedule {
     fn from(schedule: wire::Schedule) -> Self {
-        let (overlap, catch_up) = (schedule.overlap(), schedule.catch_up());
+        let overlap = schedule.overlap();
+        let catch_up = schedule.catch_up();
         #[rustfmt::skip]
         let wire::Schedule {
             cron, zone, payload, schema, headers, paused, overlap: _, catch_up: _, name: _, topic: _, since_ms: _,
@@ -237,7 +239,9 @@ impl From<wire::Schedule> for Schedule {
 impl Schedule {
     pub(crate) fn into_wire(self, name: String, topic: String) -> wire::Schedule {
         let Self { cron, zone, overlap, catch_up, payload, schema, headers, paused } = self;
-        let (overlap, catch_up, paused) = (overlap.into(), catch_up.into(), paused == Some(true));
+        let overlap = overlap.into();
+        let catch_up = catch_up.into();
+        let paused = paused == Some(true);
         let headers = headers.into_iter().map(|(name, value)| wire::JobHeader { name, value }).collect();
         wire::Schedule { name, topic, cron, zone, overlap, catch_up, payload, schema, headers, paused, since_ms: 0 }
     }

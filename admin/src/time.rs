@@ -132,7 +132,8 @@ fn parse_timestamp(text: &str) -> Option<SystemTime> {
         }
         local => local.to_owned(),
     };
-    let (is_east, mut digits) = (offset.starts_with('+'), offset[1..].replace(':', ""));
+    let is_east = offset.starts_with('+');
+    let mut digits = offset[1..].replace(':', "");
     if digits.len() == 2 {
         digits.push_str("00");
     }
@@ -140,7 +141,8 @@ fn parse_timestamp(text: &str) -> Option<SystemTime> {
     if !is_offset || (local.ends_with('Z') && digits != "0000") {
         return None;
     }
-    let (hours, minutes): (u64, u64) = (digits[..2].parse().ok()?, digits[2..].parse().ok()?);
+    let hours: u64 = digits[..2].parse().ok()?;
+    let minutes: u64 = digits[2..].parse().ok()?;
     if hours > 23 || minutes > 59 {
         return None;
     }

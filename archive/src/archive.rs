@@ -247,7 +247,8 @@ impl Archive {
     /// As [`Self::get`].
     pub async fn entries(&self, extent: &Extent) -> Result<Vec<Batch>, Error> {
         let object = extents::object_of(extent);
-        let (mut bytes, mut entries) = (self.get(object).await?, Vec::new());
+        let mut bytes = self.get(object).await?;
+        let mut entries = Vec::new();
         for index in extent.first_index..=extent.last_index {
             let entry = Batch::split_from(&mut bytes).map_err(|cause| self.damaged(&object.name, cause))?;
             if entry.header.index.0 != index {

@@ -55,7 +55,8 @@ impl BackupKey {
 
     /// The nonce is taken from the keyed digest, so it repeats only for the same plaintext.
     fn seal(&self, digest: &[u8], plain: &[u8]) -> Option<Bytes> {
-        let (nonce, mut sealed) = (*digest.first_chunk::<{ aead::NONCE_LEN }>()?, plain.to_vec());
+        let nonce = *digest.first_chunk::<{ aead::NONCE_LEN }>()?;
+        let mut sealed = plain.to_vec();
         self.cipher
             .seal_in_place_append_tag(aead::Nonce::assume_unique_for_key(nonce), aead::Aad::empty(), &mut sealed)
             .ok()?;
@@ -64,7 +65,8 @@ impl BackupKey {
 
     fn open(&self, stored: &[u8]) -> Option<Bytes> {
         let (nonce, sealed) = stored.split_first_chunk::<{ aead::NONCE_LEN }>()?;
-        let (nonce, mut sealed) = (aead::Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        let nonce = aead::Nonce::assume_unique_for_key(*nonce);
+        let mut sealed = sealed.to_vec();
         Some(Bytes::copy_from_slice(self.cipher.open_in_place(nonce, aead::Aad::empty(), &mut sealed).ok()?))
     }
 }

@@ -148,8 +148,11 @@ impl Cache {
         let (sender, download) = watch::channel(None);
         slots.cost += cost;
         slots.by_name.insert(name.clone(), Slot { download: download.clone(), cost, last_use });
-        let (archive, extent, downloads) = (archive.clone(), extent.clone(), self.downloads.clone());
-        let (name, losses) = (name.clone(), self.losses.clone());
+        let archive = archive.clone();
+        let extent = extent.clone();
+        let downloads = self.downloads.clone();
+        let name = name.clone();
+        let losses = self.losses.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;

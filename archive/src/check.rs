@@ -72,7 +72,8 @@ impl Check<'_> {
     /// # Errors
     /// The store failed.
     pub async fn run(self) -> Result<Findings, Error> {
-        let (archive, mut findings) = (self.archive, Findings::default());
+        let archive = self.archive;
+        let mut findings = Findings::default();
         let backups = archive.backups().await?;
         let Some(newest) = backups.last() else { return Ok(findings) };
         // A sweep may be deleting older backups, in any order, so only a gap after this one is a loss.
@@ -150,7 +151,8 @@ impl Pass<'_> {
 
     /// Why the object is lost, unless it is intact or was checked before.
     async fn object(&mut self, object: &ArchiveObject) -> Result<Option<Error>, Error> {
-        let (archive, is_suspect) = (self.check.archive, self.check.suspects.contains(&object.name));
+        let archive = self.check.archive;
+        let is_suspect = self.check.suspects.contains(&object.name);
         if self.checked.insert(object.name.clone(), 0).is_some()
             || (!is_suspect && self.sizes.get(&object.name) == Some(&object.size))
         {
@@ -161,10 +163,12 @@ impl Pass<'_> {
     }
 
     async fn entries(&mut self, partition: &PartitionBackup, number: u64) -> Result<(), Error> {
-        let (group, first_index) = (partition.group, extents::first_index(partition.log_start));
+        let group = partition.group;
+        let first_index = extents::first_index(partition.log_start);
         let mut unvisited = partition.index.as_ref().map(|index| index.extents.clone()).unwrap_or_default();
         while let Some(extent) = unvisited.pop().filter(|extent| extent.last_index >= first_index) {
-            let (object, from) = (object_of(&extent), first_index.max(extent.first_index));
+            let object = object_of(&extent);
+            let from = first_index.max(extent.first_index);
             let (cause, is_repaired) = if extent.level == 0 {
                 let Some(cause) = self.object(object).await? else { continue };
                 (cause, (self.check.upload_again)(group, extent.clone()).await)
@@ -184,7 +188,9 @@ impl Pass<'_> {
                 self.repaired_count += 1;
             } else {
                 self.checked.insert(object.name.clone(), 0);
-                let (name, first, next) = (&partition.name, extent.first_offset, extent.next_offset);
+                let name = &partition.name;
+                let first = extent.first_offset;
+                let next = extent.next_offset;
                 self.record(&object.name, &format!("{name}, offsets {first}..{next}, in backup {number}"), &cause);
             }
         }
@@ -194,7 +200,8 @@ impl Pass<'_> {
     /// Derives a lost page from the objects that it listed, from the last one backwards, and stores it if its checksum
     /// is that of the original.
     async fn rebuild_page(&mut self, group: u64, page: &Extent) -> Result<Option<Vec<Extent>>, Error> {
-        let (mut found, mut end) = (Vec::new(), page.last_index + 1);
+        let mut found = Vec::new();
+        let mut end = page.last_index + 1;
         while end > page.first_index {
             let Some(child) = self.find_extent(group, end - 1, page.level - 1).await? else { return Ok(None) };
             end = child.first_index;

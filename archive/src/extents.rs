@@ -49,7 +49,8 @@ pub fn needed_index(partition: &arqon_proto::wire::PartitionBackup) -> u64 {
 /// The extent of `entries`, with which `object` starts. `None` if there are none.
 #[must_use]
 pub fn of_entries(entries: &[Batch], object: ArchiveObject) -> Option<Extent> {
-    let (first, last) = (&entries.first()?.header, &entries.last()?.header);
+    let first = &entries.first()?.header;
+    let last = &entries.last()?.header;
     Some(Extent {
         first_index: first.index.0,
         last_index: last.index.0,
@@ -64,7 +65,8 @@ pub fn of_entries(entries: &[Batch], object: ArchiveObject) -> Option<Extent> {
 }
 
 pub(crate) fn of_page(children: &[Extent], object: ArchiveObject) -> Option<Extent> {
-    let (first, last) = (children.first()?, children.last()?);
+    let first = children.first()?;
+    let last = children.last()?;
     Some(Extent {
         first_index: first.first_index,
         first_offset: first.first_offset,

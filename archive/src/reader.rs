@@ -69,7 +69,9 @@ impl Reader {
     /// The last of the leading extents that satisfy `is_expired`, and the bytes of the entries after it. The predicate
     /// gets that size too. A page that the store does not deliver is kept until all its extents have expired.
     pub async fn last_expired(&self, is_expired: impl Fn(&Extent, u64) -> bool) -> (Option<Extent>, u64) {
-        let (mut page, mut last, mut size) = (None::<Arc<Content>>, None, extents::size(&self.index.extents));
+        let mut page = None::<Arc<Content>>;
+        let mut last = None;
+        let mut size = extents::size(&self.index.extents);
         loop {
             let mut candidates = page.as_ref().map_or(&self.index.extents, |page| &page.extents).iter().peekable();
             while let Some(extent) = candidates.next_if(|extent| is_expired(extent, size.saturating_sub(extent.size))) {

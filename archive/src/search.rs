@@ -78,11 +78,14 @@ impl Archive {
         time_ms: u64,
         is_early: impl Fn(&ClusterBackup) -> bool,
     ) -> Result<Option<ClusterBackup>, Error> {
-        let (mut end, mut end_ms, mut step_count) = (late.number, late.time_ms, 0);
+        let mut end = late.number;
+        let mut end_ms = late.time_ms;
+        let mut step_count = 0;
         let oldest = self.first_intact(1, end).await?;
         let Some(mut early) = oldest.filter(&is_early) else { return Ok(None) };
         while early.number + 1 < end {
-            let (count, span_ms) = (end - early.number, end_ms.saturating_sub(early.time_ms));
+            let count = end - early.number;
+            let span_ms = end_ms.saturating_sub(early.time_ms);
             let estimate = time_ms.saturating_sub(early.time_ms).saturating_mul(count).checked_div(span_ms);
             let step = estimate.filter(|_| step_count < ESTIMATE_COUNT_MAX).unwrap_or(count / 2);
             let number = early.number + step.clamp(1, count - 1);

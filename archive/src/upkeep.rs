@@ -62,7 +62,8 @@ pub async fn sweep(
         return Ok(0);
     };
     let Some(position) = backups.iter().rposition(|backup| backup.modified_ms <= cutoff_ms) else { return Ok(0) };
-    let (oldest, written_ms) = (archive.backup(backups[position].number).await?, backups[position].modified_ms);
+    let oldest = archive.backup(backups[position].number).await?;
+    let written_ms = backups[position].modified_ms;
     if oldest.partitions.iter().any(|partition| partition.stale) {
         return Ok(0);
     }
@@ -117,7 +118,8 @@ pub async fn sweep(
 /// The first failure. Other objects are still copied.
 pub async fn copy_from_sources(archive: &Archive, backup: &ClusterBackup) -> Result<(), Error> {
     let present: BTreeSet<_> = archive.store.list(PARTITIONS).await?.into_iter().map(|object| object.name).collect();
-    let (mut absent, mut failure) = (Vec::new(), None);
+    let mut absent = Vec::new();
+    let mut failure = None;
     for partition in &backup.partitions {
         match retained_extents(archive, partition).await {
             Ok(retained) => absent.extend(retained.into_iter().filter(|it| !present.contains(&object_of(it).name))),

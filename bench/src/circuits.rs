@@ -109,7 +109,8 @@ pub async fn run(args: CircuitsArgs) -> Result<Table, String> {
     }
     let nats = match wants("derive") {
         true => {
-            let (given, dir) = (args.nats_server.clone(), temporary.path().join("nats"));
+            let given = args.nats_server.clone();
+            let dir = temporary.path().join("nats");
             let sync = if args.nats_syncs { Sync::Always } else { Sync::Default };
             let start = move || Servers::start(&NatsBinary::find(given.as_deref())?, &dir, NODE_COUNT, sync);
             Some(Arc::new(blocking(start).await?))
@@ -136,7 +137,10 @@ pub async fn run(args: CircuitsArgs) -> Result<Table, String> {
 }
 
 fn edge(name: &str, from: &str, to: &str, when: &str) -> wire::EdgeSpec {
-    let (name, from, to, when) = (name.to_owned(), from.to_owned(), to.to_owned(), when.to_owned());
+    let name = name.to_owned();
+    let from = from.to_owned();
+    let to = to.to_owned();
+    let when = when.to_owned();
     wire::EdgeSpec { name, from, to, when, earliest: true, ..Default::default() }
 }
 
@@ -163,14 +167,18 @@ impl Bench<'_> {
         let count = self.args.count;
         self.cluster.create_topic("source", 1).await.map_err(text)?;
         self.fill("source", count).await?;
-        let (servers, payloads) = (nats.clone(), self.payloads.clone());
+        let servers = nats.clone();
+        let payloads = self.payloads.clone();
         blocking(move || {
             let leader = servers.connect("", Transport::Tcp)?.create_stream("source", NODE_COUNT, "windowed")?;
             nats::fill(&servers, &leader, "source", &payloads, count)
         })
         .await?;
         let best = self.best_window(nats).await?;
-        let (mut own, mut others, mut ratios, mut bare) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
+        let mut ratios = Vec::new();
+        let mut bare = Vec::new();
         for round in 0..self.args.rounds {
             let (ours, theirs) = if round % 2 == 0 {
                 let ours = self.derive_all(round).await?;
@@ -210,7 +218,9 @@ impl Bench<'_> {
     }
 
     async fn relay_all(&self, nats: &Arc<Servers>, round: u32, window: u64, count: u64) -> Result<Measured, String> {
-        let (servers, payloads, to) = (nats.clone(), self.payloads.clone(), format!("target{round}"));
+        let servers = nats.clone();
+        let payloads = self.payloads.clone();
+        let to = format!("target{round}");
         blocking(move || {
             servers.connect("", Transport::Tcp)?.create_stream(&to, NODE_COUNT, "windowed")?;
             let measured = nats::relay(&servers, ("source", &to), &payloads, count, window)?;
@@ -222,7 +232,9 @@ impl Bench<'_> {
 
     /// Measures the time from applying the circuit until the last event is derived.
     async fn derive_all(&self, round: u32) -> Result<Measured, String> {
-        let (name, target, count) = (format!("round{round}"), format!("derived{round}"), self.args.count);
+        let name = format!("round{round}");
+        let target = format!("derived{round}");
+        let count = self.args.count;
         self.cluster.create_topic(&target, 1).await.map_err(text)?;
         let begin = Instant::now();
         self.apply(&name, vec![edge("all", "source", &target, "event.offset >= 0")]).await?;
@@ -280,7 +292,8 @@ impl Bench<'_> {
     /// Measures the nodes' CPU usage, in cores.
     async fn cores(&self) -> Result<f64, String> {
         let pids = self.cluster.pids();
-        let (before, begin) = (cpu::seconds(&pids)?, Instant::now());
+        let before = cpu::seconds(&pids)?;
+        let begin = Instant::now();
         sleep(self.args.time).await;
         Ok((cpu::seconds(&pids)? - before) / begin.elapsed().as_secs_f64())
     }
@@ -294,7 +307,8 @@ impl Bench<'_> {
         sleep(self.args.time).await;
         let before = self.cores().await?;
         for number in 0..IDLE_CIRCUIT_COUNT {
-            let (from, to) = (format!("idle{number}"), format!("idle{number}.derived"));
+            let from = format!("idle{number}");
+            let to = format!("idle{number}.derived");
             let edges = (0..IDLE_EDGE_COUNT).map(|edge_number| edge(&format!("e{edge_number}"), &from, &to, "false"));
             self.apply(&format!("idle{number}"), edges.collect()).await?;
         }

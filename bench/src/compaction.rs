@@ -107,7 +107,8 @@ async fn space(args: &CompactionArgs, cluster: &Cluster) -> Result<Vec<Line>, St
     sleep(args.settle).await;
     let status = cluster.topic_status(TOPIC, 0).await.map_err(text)?;
     let leader = status.leaders.first().ok_or("the partition has no leader")?;
-    let (mut replica_size, mut node_size) = (0, 0);
+    let mut replica_size = 0;
+    let mut node_size = 0;
     for node in cluster.nodes() {
         let data = cluster.data(node).map_err(text)?;
         replica_size = allocated_size(&log_directory(&data, leader.raft_group)?)?.max(replica_size);
@@ -160,7 +161,8 @@ async fn pass(args: &CompactionArgs, cluster: &Cluster) -> Result<Vec<Line>, Str
 
 /// Compacts the first `record_count` records, checks that one of each key survives, and returns the time in seconds.
 async fn compact(cluster: &Cluster, key_count: u32, record_count: u32) -> Result<f64, String> {
-    let (begin, mut ticket) = (Instant::now(), 0);
+    let begin = Instant::now();
+    let mut ticket = 0;
     loop {
         let request = wire::CompactTopicRequest { topic: TOPIC.to_owned(), partition: 0, ticket };
         let response = cluster.compact_topic(request).await.map_err(text)?;
@@ -185,7 +187,9 @@ async fn with_memory_rise<T>(
     let leader = cluster.nodes().into_iter().zip(cluster.pids()).find(|(node, _)| leaders.contains(&(0, *node)));
     let (_, pid) = leader.ok_or("the partition has no leader")?;
     let before_mib = rss_anon_mib(&[pid])?[0];
-    let (mut work, mut samples, mut peak_mib) = (pin!(work), interval(SAMPLE_INTERVAL), before_mib);
+    let mut work = pin!(work);
+    let mut samples = interval(SAMPLE_INTERVAL);
+    let mut peak_mib = before_mib;
     let output = loop {
         tokio::select! {
             output = &mut work => break output?,
@@ -243,8 +247,12 @@ impl Writer {
 
     /// Updates random keys at a fixed rate until `work` ends, and measures acknowledgement latency.
     async fn write_during<T>(&mut self, work: impl Future<Output = T>) -> Result<(Measured, T), String> {
-        let (mut work, mut ticks, begin) = (pin!(work), interval(PUBLISH_INTERVAL), Instant::now());
-        let (mut in_flight, mut latencies, mut count) = (FuturesUnordered::new(), Latencies::new(), 0);
+        let mut work = pin!(work);
+        let mut ticks = interval(PUBLISH_INTERVAL);
+        let begin = Instant::now();
+        let mut in_flight = FuturesUnordered::new();
+        let mut latencies = Latencies::new();
+        let mut count = 0;
         let output = loop {
             tokio::select! {
                 output = &mut work => break output,

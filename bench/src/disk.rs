@@ -108,7 +108,8 @@ impl DiskProbe {
 /// # Errors
 /// The directory is not writable.
 pub fn copies_seconds(dir: &Path, count: usize, size: usize) -> Result<f64, String> {
-    let (group, begin) = (vec![0x5a; GROUP_SIZE], Instant::now());
+    let group = vec![0x5a; GROUP_SIZE];
+    let begin = Instant::now();
     let copy = || -> io::Result<File> {
         let file = tempfile::tempfile_in(dir)?;
         for offset in (0..size).step_by(GROUP_SIZE) {

@@ -138,7 +138,8 @@ fn longest_wait(
     let leader = leader.and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).ok_or("the topic has no leader")?;
     publish()?;
     let mut publish_for = |time: Duration| {
-        let (start, mut longest) = (Instant::now(), Duration::ZERO);
+        let start = Instant::now();
+        let mut longest = Duration::ZERO;
         while start.elapsed() < time {
             let sent = Instant::now();
             publish()?;

@@ -62,7 +62,8 @@ impl Kafka {
 
     fn connect(jars: &Jars, dir: &Path, addresses: String, servers: Servers) -> Result<Self, String> {
         let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
-        let (source, log) = (dir.join("Client.java"), dir.join("client.log"));
+        let source = dir.join("Client.java");
+        let log = dir.join("client.log");
         std::fs::write(&source, CLIENT).map_err(failed)?;
         let mut command = jars.java();
         command.arg(&source).arg(addresses);

@@ -224,7 +224,9 @@ pub async fn publish_one_at_a_time(
         let delivery = producer.send(NewEvent::new(payloads.make(index))).await.map_err(|error| error.to_string())?;
         acknowledged(delivery).await.map(|()| (producer, sent.elapsed()))
     };
-    let (mut latencies, mut count, begin) = (Latencies::of(flow), u64::from(partitions), Instant::now());
+    let mut latencies = Latencies::of(flow);
+    let mut count = u64::from(partitions);
+    let begin = Instant::now();
     let mut waiting: FuturesUnordered<_> = producers.into_iter().zip(0..).map(|(one, at)| publish(one, at)).collect();
     while let Some((producer, latency)) = waiting.try_next().await? {
         latencies.record(latency);
@@ -339,7 +341,8 @@ pub async fn fetch(client: &Client, topic: &str, payloads: &Payloads, count: u64
 /// # Errors
 /// A message is missing, corrupt, duplicated or out of order.
 pub async fn follow(mut consumer: Consumer, payloads: &Payloads, flow: &Flow) -> Result<(), String> {
-    let (mut received, mut progress) = (Verifier::new(COUNT_MAX), (0, Instant::now()));
+    let mut received = Verifier::new(COUNT_MAX);
+    let mut progress = (0, Instant::now());
     loop {
         let reading = async {
             while !flow.has_ended() {

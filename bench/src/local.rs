@@ -109,7 +109,8 @@ pub async fn run(args: LocalArgs) -> Result<Report, String> {
     for node_count in args.nodes.map_or(vec![1, 3], |count| vec![count]) {
         let data = temporary.path().join(format!("nodes-{node_count}"));
         let cluster = Cluster::start(arqon.clone(), &data, node_count).await.map_err(|error| error.to_string())?;
-        let (servers, token) = (cluster.server().to_owned(), Some(cluster.token().to_owned()));
+        let servers = cluster.server().to_owned();
+        let token = Some(cluster.token().to_owned());
         let topics = Topics { arqon: arqon.clone(), servers, token };
         let bench = Bench::new(&args, connect(&cluster).await?, topics, Some(cluster.pids()));
         bench.warm_up().await?;
@@ -233,7 +234,9 @@ impl<'a> Bench<'a> {
     }
 
     async fn run_size(&self, size: usize) -> Result<CaseRounds, String> {
-        let (client, pace, payloads) = (&self.client, self.pace, &Arc::new(Payloads::new(self.args.seed, size)));
+        let client = &self.client;
+        let pace = self.pace;
+        let payloads = &Arc::new(Payloads::new(self.args.seed, size));
         let work = Publish::at(pace, payloads, size);
         let mut cases = CaseRounds::new();
         let mut add = |name, round| match cases.iter_mut().find(|(known, _)| *known == name) {

@@ -152,13 +152,15 @@ async fn run_client_cases(args: &PythonArgs, arqon: PathBuf, lines: Lines) -> Re
 }
 
 async fn servers(args: &PythonArgs, dir: &Path) -> Result<Servers, String> {
-    let (given, dir) = (args.nats_server.clone(), dir.join("nats"));
+    let given = args.nats_server.clone();
+    let dir = dir.join("nats");
     blocking(move || Servers::start(&NatsBinary::find(given.as_deref())?, &dir, 1, Sync::Default)).await
 }
 
 impl Bench<'_> {
     async fn batches(&mut self) -> Result<(), String> {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         for round in 0..self.args.rounds {
             if round % 2 == 0 {
                 own.push(self.python("batches", round).await?);
@@ -174,7 +176,8 @@ impl Bench<'_> {
 
     async fn compare_with_nats(&mut self, case: &str) -> Result<(), String> {
         let theirs = format!("nats-{case}");
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         for round in 0..self.args.rounds {
             if round % 2 == 0 {
                 own.push(self.python(case, round).await?);
@@ -199,7 +202,9 @@ impl Bench<'_> {
     }
 
     async fn map(&mut self) -> Result<(), String> {
-        let (pids, count, mut rounds) = (self.cluster.pids(), self.count as f64, Vec::new());
+        let pids = self.cluster.pids();
+        let count = self.count as f64;
+        let mut rounds = Vec::new();
         for round in 0..self.args.rounds {
             let before = cpu::seconds(&pids)?;
             let [seconds, client_seconds, size] = self.python_figures("map", round).await?;
@@ -229,7 +234,8 @@ impl Bench<'_> {
     }
 
     async fn task(&mut self) -> Result<(), String> {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         for round in 0..self.args.rounds {
             for is_own in [round % 2 == 0, round % 2 == 1] {
                 match is_own {

@@ -89,7 +89,8 @@ pub async fn run(args: QuotasArgs) -> Result<Table, String> {
     let temporary = temporary_directory(args.dir.as_deref())?;
     let cluster = Cluster::start(arqon.clone(), &temporary.path().join("arqon"), 3).await.map_err(text)?;
     cluster.create_topic("victim", PARTITION_COUNT).await.map_err(text)?;
-    let (victim, flooder_token) = (connect(&cluster).await?, token_of(&cluster, FLOODER)?);
+    let victim = connect(&cluster).await?;
+    let flooder_token = token_of(&cluster, FLOODER)?;
     let bench = Bench { args: &args, arqon, cluster, victim, flooder_token, payloads: Payloads::new(1, SIZE) };
     // Warm up.
     bench.victim().await?;
@@ -155,7 +156,8 @@ impl Bench<'_> {
         };
         let measure = async {
             sleep(LEAD_TIME).await;
-            let (before, started) = (stored().await?, Instant::now());
+            let before = stored().await?;
+            let started = Instant::now();
             let measured = self.victim().await?;
             Ok((measured, (stored().await? - before) as f64 / started.elapsed().as_secs_f64()))
         };
@@ -175,7 +177,9 @@ impl Bench<'_> {
     /// Offers events on schedule, as far as the producer's buffer takes them, until one fails.
     async fn flood(&self, producer: &Producer) -> String {
         let rate = (u64::from(self.args.quota) * FLOOD_FACTOR) as f64;
-        let (started, mut ticks, mut pending) = (Instant::now(), interval(TICK), VecDeque::<Delivery>::new());
+        let started = Instant::now();
+        let mut ticks = interval(TICK);
+        let mut pending = VecDeque::<Delivery>::new();
         for index in 0.. {
             while index as f64 > started.elapsed().as_secs_f64() * rate {
                 ticks.tick().await;

@@ -48,7 +48,8 @@ impl Case {
         let of = |figure: fn(&Round) -> f64| median(&rounds.iter().map(figure).collect::<Vec<_>>());
         let msgs_per_s = of(|round| round.measured.messages as f64 / round.measured.seconds);
         let mb_per_s = msgs_per_s * size as f64 / 1e6;
-        let (p50, p99) = (of(|round| round.measured.p50_us), of(|round| round.measured.p99_us));
+        let p50 = of(|round| round.measured.p50_us);
+        let p99 = of(|round| round.measured.p99_us);
         let ratio_to_disk = disk.and_then(|disk| match name {
             "publish" | "publish-keyed" => Some(mb_per_s / disk.mb_per_s),
             "fetch" | "submit-and-await" => None,
@@ -174,7 +175,8 @@ pub fn date_now() -> String {
 /// RFC 3339 in UTC. Days to date as in "chrono-Compatible Low-Level Date Algorithms" (Hinnant).
 fn date_text(unix_seconds: u64) -> String {
     let days = unix_seconds / 86_400 + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted = (5 * day_of_year + 2) / 153;
@@ -182,7 +184,9 @@ fn date_text(unix_seconds: u64) -> String {
     let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
     let year = era * 400 + year_of_era + u64::from(month <= 2);
     let seconds = unix_seconds % 86_400;
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
 

@@ -171,7 +171,8 @@ impl Bench<'_> {
         &self,
         measure: impl AsyncFn(bool) -> Result<Measured, String>,
     ) -> Result<(Vec<Measured>, Vec<Measured>), String> {
-        let (mut without, mut with) = (Vec::new(), Vec::new());
+        let mut without = Vec::new();
+        let mut with = Vec::new();
         for round in 0..self.args.rounds {
             for is_with in [round % 2 == 0, round % 2 != 0] {
                 let measured = measure(is_with).await?;
@@ -189,7 +190,8 @@ impl Bench<'_> {
         });
         let (plain, checked) = measured.await?;
         let speeds = |all: &[Measured]| all.iter().map(|one| one.messages as f64 / one.seconds).collect::<Vec<_>>();
-        let (plain, checked) = (speeds(&plain), speeds(&checked));
+        let plain = speeds(&plain);
+        let checked = speeds(&checked);
         let ratios: Vec<f64> = checked.iter().zip(&plain).map(|(checked, plain)| checked / plain).collect();
         let line = |figure: &str, value, unit| Line::new("throughput", figure, value, unit);
         self.lines.push(line("without a policy", median(&plain), "1/s"));

@@ -35,7 +35,8 @@ impl Topics {
     /// # Errors
     /// The command fails.
     pub async fn create(&self, topic: &str, partitions: u32) -> Result<(), String> {
-        let (this, topic) = (self.clone(), topic.to_owned());
+        let this = self.clone();
+        let topic = topic.to_owned();
         blocking(move || this.create_blocking(&topic, partitions)).await
     }
 
@@ -52,7 +53,8 @@ impl Topics {
     /// # Errors
     /// The command fails.
     pub async fn delete(&self, topic: &str) -> Result<(), String> {
-        let (this, topic) = (self.clone(), topic.to_owned());
+        let this = self.clone();
+        let topic = topic.to_owned();
         blocking(move || this.delete_blocking(&topic)).await
     }
 

@@ -210,7 +210,8 @@ pub(crate) fn console_cluster(
     ca_file: Option<PathBuf>,
 ) -> Result<arqon_console::Cluster, Failure> {
     let connect = Connect { server: servers, token_file: None, ca: ca_file };
-    let (servers, ca) = (connect.servers(), connect.ca()?);
+    let servers = connect.servers();
+    let ca = connect.ca()?;
     let control = control_addresses(&servers, control)?;
     let control = control.split(',').map(|address| endpoint(address.trim(), ca.as_deref()));
     Ok(arqon_console::Cluster { servers, control: control.collect::<Result<_, _>>()?, ca })

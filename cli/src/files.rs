@@ -46,7 +46,8 @@ mod tests {
     #[test]
     fn a_regular_file_is_replaced_atomically_through_symlinks_and_keeps_its_mode() {
         let folder = tempfile::tempdir().unwrap();
-        let (file, link) = (folder.path().join("file"), folder.path().join("link"));
+        let file = folder.path().join("file");
+        let link = folder.path().join("link");
         symlink("file", &link).unwrap();
         replace_secret(&link, b"one").unwrap();
         assert_eq!(mode(&file), 0o600, "a dangling link gets its target");

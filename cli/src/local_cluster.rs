@@ -111,7 +111,8 @@ impl Layout {
             && path.exists()
         {
             let config = arqon_spine::Config::load(&path).map_err(|error| Failure::failed(error).at(path.display()))?;
-            let (listen, kafka) = (config.listen, config.kafka.map(|kafka| kafka.listen).unwrap_or_default());
+            let listen = config.listen;
+            let kafka = config.kafka.map(|kafka| kafka.listen).unwrap_or_default();
             addresses.push(NodeAddresses {
                 client: listen.client,
                 control: listen.control,

@@ -33,7 +33,8 @@ impl AsRef<[u8]> for Buffer {
 /// The body may be large if it is the payload of a `publishing` call. It then holds a permit until it is dropped.
 pub(crate) async fn read(body: Body, publishing: Option<&Call>) -> Result<Bytes, Error> {
     let read = async {
-        let (mut chunks, mut buffer) = (body.into_data_stream(), Buffer::default());
+        let mut chunks = body.into_data_stream();
+        let mut buffer = Buffer::default();
         while let Some(chunk) = chunks.try_next().await.map_err(|error| Error::invalid("body", error))? {
             let size = buffer.bytes.len() + chunk.len();
             if size > PAYLOAD_SIZE_MAX && buffer.permit.is_none() {

@@ -94,7 +94,8 @@ impl Parameters {
 
     /// The `topic`, `partition` and `offset` of the path.
     pub(crate) fn position(&self) -> Result<EventPosition, Error> {
-        let (partition, offset) = (self.partition()?, self.number("offset", 0..=u64::MAX)?);
+        let partition = self.partition()?;
+        let offset = self.number("offset", 0..=u64::MAX)?;
         Ok(EventPosition { topic: self.text("topic"), partition: partition.unwrap_or(0), offset: offset.unwrap_or(0) })
     }
 }
@@ -125,8 +126,8 @@ pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 
 impl Warnings {
     pub(crate) fn add(&self, warning: impl Display) {
-        let (warning, mut all) =
-            (without_flags(&warning.to_string()), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let warning = without_flags(&warning.to_string());
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !all.contains(&warning) {
             all.push(warning);
         }

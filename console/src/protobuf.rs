@@ -33,7 +33,8 @@ pub(crate) fn add_schema(name: &str, schemas: &mut Map<String, Value>) {
     if schemas.contains_key(name) {
         return;
     }
-    let (mut properties, mut required) = (Map::new(), Vec::new());
+    let mut properties = Map::new();
+    let mut required = Vec::new();
     for field in descriptor(name).fields() {
         let schema = match field.kind() {
             Kind::Bool => json!({ "type": "boolean" }),

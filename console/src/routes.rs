@@ -80,7 +80,9 @@ impl Route {
             _ => session::token(site, &head.headers)?,
         };
         let control = self.nodes.authenticate(token).await?;
-        let (connection, nodes, warnings) = (self.nodes.connection(token)?, self.nodes.clone(), Warnings::default());
+        let connection = self.nodes.connection(token)?;
+        let nodes = self.nodes.clone();
+        let warnings = Warnings::default();
         let token = token.to_owned();
         let mut call =
             Call { parameters, body: Bytes::new(), token, control, connection, nodes, warnings: warnings.clone() };

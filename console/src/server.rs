@@ -71,9 +71,11 @@ impl Console {
         let public = config.url.as_ref().map(|url| url.origin() + url.prefix());
         let url = public.unwrap_or_else(|| format!("{scheme}://{address}"));
 
-        let (codes, stopping) = (Arc::<LoginCodes>::default(), watch::Sender::new(false));
+        let codes = Arc::<LoginCodes>::default();
+        let stopping = watch::Sender::new(false);
         let routes = TowerToHyperService::new(routes::router(&nodes, &codes));
-        let (guard, is_full) = (Guard { url: config.url, scheme }, watch::Sender::new(false));
+        let guard = Guard { url: config.url, scheme };
+        let is_full = watch::Sender::new(false);
         let port = Port { guard, certificate, routes, stopping: stopping.subscribe(), is_full };
         let mut task = JoinSet::new();
         task.spawn(Arc::new(port).accept(listener, nodes));
@@ -111,7 +113,8 @@ impl Port {
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, nodes: Arc<Nodes>) {
-        let (mut connections, mut sweeps) = (JoinSet::new(), interval(CLIENT_IDLE_TIME / 2));
+        let mut connections = JoinSet::new();
+        let mut sweeps = interval(CLIENT_IDLE_TIME / 2);
         loop {
             let is_full = connections.len() >= CONNECTION_COUNT_MAX;
             self.is_full.send_if_modified(|known| std::mem::replace(known, is_full) != is_full);
@@ -143,7 +146,8 @@ impl Port {
             None => Box::new(stream),
         };
         let requested = Arc::new(Notify::new());
-        let (port, on_request) = (self.clone(), requested.clone());
+        let port = self.clone();
+        let on_request = requested.clone();
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
             on_request.notify_one();
             let port = port.clone();

@@ -43,7 +43,8 @@ pub(crate) fn store(history: &Path, dir: &Path, name: &str, size_max: u64) -> Re
     };
     fs::create_dir_all(dir).map_err(with_path(dir))?;
     let plain = File::open(history).map_err(with_path(history))?;
-    let (path, temporary) = (dir.join(format!("{name}.jsonl.{SUFFIX}")), dir.join(format!("{name}.tmp")));
+    let path = dir.join(format!("{name}.jsonl.{SUFFIX}"));
+    let temporary = dir.join(format!("{name}.tmp"));
     // Write under a temporary name, so that a partial file is never mistaken for a history.
     File::create(&temporary)
         .and_then(|out| zstd::stream::copy_encode(plain, out, LEVEL))
@@ -102,7 +103,8 @@ mod tests {
         fs::write(&history, format!("{START}\n{}", format!("{memory}\n").repeat(1_000))).unwrap();
         let kept = store(&history, &dir.path().join("kept"), "run-1-7", u64::MAX).unwrap();
         assert_eq!(kept.file_name().unwrap(), "run-1-7.jsonl.zst");
-        let (before, after) = (fs::metadata(&history).unwrap().len(), fs::metadata(&kept).unwrap().len());
+        let before = fs::metadata(&history).unwrap().len();
+        let after = fs::metadata(&kept).unwrap().len();
         assert!(after < before / 10, "{before} bytes compressed to {after}");
         for path in [&history, &kept] {
             let loaded = load(path).unwrap();
@@ -129,7 +131,8 @@ mod tests {
     #[test]
     fn older_files_are_removed_from_the_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (history, into) = (dir.path().join("history.jsonl"), dir.path().join("kept"));
+        let history = dir.path().join("history.jsonl");
+        let into = dir.path().join("kept");
         fs::write(&history, START).unwrap();
         let first = store(&history, &into, "run-0-7", u64::MAX).unwrap();
         File::options().write(true).open(&first).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();

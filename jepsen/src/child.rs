@@ -162,7 +162,8 @@ pub(crate) mod tests {
 
     /// Installs a fake binary that runs the shell `script`.
     pub(crate) fn fake_binary(dir: &Path, script: &str) -> PathBuf {
-        let (text, path) = (dir.join("script"), dir.join("program"));
+        let text = dir.join("script");
+        let path = dir.join("program");
         std::fs::write(&text, format!("#!/bin/sh\n{script}\n")).unwrap();
         // Copy it in another process: a file that this process has open for writing cannot be executed.
         let installed = std::process::Command::new("install").args(["-m", "755"]).arg(&text).arg(&path).status();

@@ -382,7 +382,8 @@ impl Cluster {
                 self.kill(number).await?;
             }
             let disk = self.disk(number)?;
-            let (from, kind) = (disk.data(), disk.kind());
+            let from = disk.data();
+            let kind = disk.kind();
             if kind != DiskKind::Plain && from.exists() {
                 let to = disk.path().with_file_name("kept");
                 run_tool("cp", &["-a", &from.display().to_string(), &to.display().to_string()], "").await?;

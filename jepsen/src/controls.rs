@@ -378,7 +378,8 @@ type Found = Option<(String, Option<u64>, String)>;
 /// Runs successive seeds until one catches the bug.
 async fn by_runs(spec: RunSpec, limit: Duration, count: &mut u64) -> Result<Found, String> {
     let begin = Instant::now();
-    let (mut failed, mut problem_seen) = (0, None);
+    let mut failed = 0;
+    let mut problem_seen = None;
     let dir = spec.dir.clone();
     for index in 0.. {
         if begin.elapsed() >= limit {
@@ -445,7 +446,8 @@ impl Planted<'_> {
 
 async fn by_simulation(planted: &Planted<'_>, limit: Duration, count: &mut u64) -> Result<Found, String> {
     let begin = Instant::now();
-    let (mut from, mut problem_seen) = (planted.seed, None);
+    let mut from = planted.seed;
+    let mut problem_seen = None;
     while begin.elapsed() < limit {
         let left = Duration::from_secs(limit.saturating_sub(begin.elapsed()).as_secs().max(1));
         let seeds = ["--stop-at-first".to_owned(), format!("--time={}s", left.as_secs()), format!("--from={from}")];

@@ -180,7 +180,8 @@ impl FaultSet {
     /// No disk on this machine supports them.
     pub fn disk(&self, machine: &Machine, seed: u64) -> Result<DiskKind, String> {
         let wants = |need| self.faults.iter().any(|fault| fault.needs().contains(&need));
-        let (loop_disk, fuse_disk) = (machine.has(Requirement::LoopDisk), machine.has(Requirement::FuseDisk));
+        let loop_disk = machine.has(Requirement::LoopDisk);
+        let fuse_disk = machine.has(Requirement::FuseDisk);
         if wants(Requirement::FuseDisk) {
             return fuse_disk.map(|()| DiskKind::Fuse);
         }

@@ -266,7 +266,8 @@ pub fn bug_tables(entries: &[Entry]) -> String {
     let listed = read(LIST).expect("a test checks that the list parses");
     let simulated: Vec<Simulated> = parse_lines(SIMULATED);
     let edge: Vec<EdgeFailure> = parse_lines(EDGE);
-    let (mut product, mut harness) = (Vec::new(), Vec::new());
+    let mut product = Vec::new();
+    let mut harness = Vec::new();
     for entry in entries.iter().filter(|entry| !entry.anomaly_counts.is_empty() && cause(entry).is_none()) {
         let found = entry.anomaly_counts.keys();
         product.push(Bug::new(entry.seed, &entry.faults_asked, found, "cause unknown", "open"));
@@ -345,7 +346,9 @@ fn table(replayed: &[Replayed]) -> String {
         };
         let fixed = found.fixed.as_deref().unwrap_or("no commit");
         let now = format!("{outcome} {detail}").replace('|', "/").replace('\n', " ");
-        let (seed, kinds, what) = (found.seed, found.found.join(", "), &found.what);
+        let seed = found.seed;
+        let kinds = found.found.join(", ");
+        let what = &found.what;
         // Writing to a String does not fail.
         let _ = writeln!(out, "| {seed} | {by} | {kinds} | {fixed} | {what} | {} |", now.trim_end());
     }

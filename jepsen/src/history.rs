@@ -278,7 +278,8 @@ impl Line {
     /// An action of a consumer group member on `key` in one epoch.
     #[must_use]
     pub fn group(f: &str, key: &str, member: u64, epoch: u64, offset: u64) -> Self {
-        let (epoch, offset) = (Some(epoch), Some(offset));
+        let epoch = Some(epoch);
+        let offset = Some(offset);
         Self { value: Some(Value::One(member)), epoch, offset, ..Self::workload(f, key) }
     }
 

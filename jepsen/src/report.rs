@@ -132,7 +132,9 @@ pub fn write(dir: &Path, history: &History, verdict: &Verdict, origin: &Origin<'
         std::fs::write(&path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         Ok::<_, String>(path)
     };
-    let (latency, rate, memory) = (plot::latency(history), plot::rate(history), plot::memory(history));
+    let latency = plot::latency(history);
+    let rate = plot::rate(history);
+    let memory = plot::memory(history);
     let timeline = timeline::of(history, verdict);
     put("verdict.json", &json(verdict, origin))?;
     put("latency.svg", &latency)?;
@@ -185,7 +187,8 @@ mod tests {
     #[test]
     fn verdict_json_has_exactly_the_documented_keys() {
         let verdict = check_history(&History::read(RUN.as_bytes()).unwrap());
-        let (history, twin) = (Path::new("history.jsonl"), Twin::default());
+        let history = Path::new("history.jsonl");
+        let twin = Twin::default();
         let origin = Origin { history, replay: Some("run --seed 7"), twin: Some(&twin) };
         let document: Value = serde_json::from_str(&json(&verdict, &origin)).unwrap();
         let described = documented();

@@ -77,7 +77,9 @@ fn is_inconclusive(run: &Entry) -> bool {
 /// Counts the runs by outcome.
 fn outcomes(runs: &[&Entry]) -> String {
     let count = |matches: fn(&Entry) -> bool| runs.iter().filter(|run| matches(run)).count();
-    let (passed, failed, inconclusive) = (count(|run| run.valid), count(has_failed), count(is_inconclusive));
+    let passed = count(|run| run.valid);
+    let failed = count(has_failed);
+    let inconclusive = count(is_inconclusive);
     let noun = if runs.len() == 1 { "run" } else { "runs" };
     format!("{} {noun}: {passed} passed, {failed} failed, {inconclusive} inconclusive", runs.len())
 }
@@ -107,7 +109,8 @@ impl Totals {
     }
 
     fn describe(&self) -> String {
-        let (faults, acked) = (grouped(self.faults), grouped(self.acked));
+        let faults = grouped(self.faults);
+        let acked = grouped(self.acked);
         format!("{faults} faults and {acked} acknowledged writes in {:.2} hours", self.hours)
     }
 }
@@ -209,7 +212,8 @@ mod tests {
     #[test]
     fn committed_results_page_matches_the_ledger() {
         let entries = ledger::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("ledger.jsonl")).unwrap();
-        let (page, committed) = (page(&entries), include_str!("../RESULTS.md"));
+        let page = page(&entries);
+        let committed = include_str!("../RESULTS.md");
         let differs = page.lines().zip(committed.lines()).find(|(new, old)| new != old);
         let command = "arqon-jepsen scorecard --ledger jepsen/ledger.jsonl > jepsen/RESULTS.md";
         assert!(page == committed, "RESULTS.md is stale; run `{command}`; first difference: {differs:#?}");

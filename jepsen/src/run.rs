@@ -279,9 +279,11 @@ async fn upgrade_binaries(before: &Path, after: &Path) -> Result<Binaries, Strin
         let path = path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?;
         Binary::identify(&path).await.map_err(|error| error.to_string())
     };
-    let (before, after) = (identify(before).await?, identify(after).await?);
+    let before = identify(before).await?;
+    let after = identify(after).await?;
     if before.version == after.version {
-        let (before_path, after_path) = (before.path.display(), after.path.display());
+        let before_path = before.path.display();
+        let after_path = after.path.display();
         return Err(format!(
             "--arqon-before {before_path}: same version as {after_path} ({}); pass an earlier release",
             after.version
@@ -296,7 +298,9 @@ fn replay(args: &RunArgs, seed: u64) -> String {
         text.push_str(&format!(" --script {}", script.name));
     } else {
         let workloads = args.workload.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",");
-        let (time, faults, rate) = (format_duration(args.time), &args.faults, args.rate);
+        let time = format_duration(args.time);
+        let faults = &args.faults;
+        let rate = args.rate;
         text.push_str(&format!(" --time {time} --faults {faults} --workload {workloads} --rate {rate}"));
     }
     if let Some(disk) = args.disk.and_then(|disk| clap::ValueEnum::to_possible_value(&disk)) {

@@ -365,7 +365,8 @@ fn coverage(row: &Row, tally: &Tally) -> Option<String> {
         return Some(format!("Row {} by file type: {all}.", row.number));
     }
     let missing: Vec<&str> = CRASH_POINTS.iter().copied().filter(|point| !tally.parts.contains_key(*point)).collect();
-    let (reached, count) = (CRASH_POINTS.len() - missing.len(), CRASH_POINTS.len());
+    let reached = CRASH_POINTS.len() - missing.len();
+    let count = CRASH_POINTS.len();
     let missing =
         if missing.is_empty() { String::new() } else { format!(" No crash recorded at: {}.", missing.join(", ")) };
     Some(format!("Row {} by crash point ({reached} of {count}): {all}.{missing}", row.number))

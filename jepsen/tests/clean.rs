@@ -61,7 +61,8 @@ impl Run {
     /// Starts the run in its own process group, as a shell would.
     fn begin_with(disk: &str, faults: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (text, arqon) = (dir.path().join("script"), dir.path().join("arqon"));
+        let text = dir.path().join("script");
+        let arqon = dir.path().join("arqon");
         fs::write(&text, ARQON).unwrap();
         // Copy it in another process: other children must not inherit a descriptor that is open for writing to it.
         assert!(Command::new("install").args(["-m", "755"]).arg(&text).arg(&arqon).status().unwrap().success());
@@ -321,7 +322,8 @@ fn clean_removes_a_killed_run_with_a_paused_node_and_spares_a_live_run() {
         return;
     }
     // Start both at once, because each times out waiting for nodes that never become ready.
-    let (mut dead, mut living) = (Run::begin("ext4"), Run::begin("fuse"));
+    let mut dead = Run::begin("ext4");
+    let mut living = Run::begin("fuse");
     dead.nodes_run();
     living.nodes_run();
     for pid in ip(&["netns", "pids", &format!("aj{}-2", dead.id())]).split_whitespace() {

@@ -41,7 +41,8 @@ impl Disk {
         command.arg("disk").arg(dir.path().join("store")).arg(dir.path().join("disk"));
         let stderr = File::create(dir.path().join("stderr")).unwrap();
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr).spawn().unwrap();
-        let (commands, answers) = (child.stdin.take(), child.stdout.take().unwrap());
+        let commands = child.stdin.take();
+        let answers = child.stdout.take().unwrap();
         let mut disk = Self { child, commands, answers: BufReader::new(answers).lines(), dir };
         assert_eq!(disk.answer(), r#""ready""#);
         Some(disk)
@@ -198,12 +199,14 @@ async fn shared_flush_saves_a_direct_write_from_the_loss_of_the_write_cache() {
     for (kind, flushes, survives) in
         [(DiskKind::WriteCache, true, true), (DiskKind::WriteCache, false, false), (DiskKind::NoBarrier, true, false)]
     {
-        let (dir, binary) = (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_BIN_EXE_arqon-jepsen")));
+        let dir = tempfile::tempdir().unwrap();
+        let binary = Path::new(env!("CARGO_BIN_EXE_arqon-jepsen"));
         let mut disk = arqon_jepsen::Disk::create(kind, dir.path(), binary).await.unwrap();
         assert_eq!(barrier_warning(disk.path()).unwrap().is_some(), kind == DiskKind::NoBarrier);
         // A periodic journal commit would flush the cache too.
         assert!(Command::new("mount").args(["-o", "remount,commit=600"]).arg(disk.path()).status().unwrap().success());
-        let (data, path) = (RealDisk::create(&disk.data()).unwrap(), disk.data().join("segment"));
+        let data = RealDisk::create(&disk.data()).unwrap();
+        let path = disk.data().join("segment");
         data.lock("lock").unwrap();
         fs::write(&path, [0; BLOCK_SIZE]).unwrap();
         rustix::fs::syncfs(File::open(&path).unwrap()).unwrap();

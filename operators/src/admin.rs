@@ -63,7 +63,8 @@ impl AdminKeys<'_> {
             };
         };
         // This certificate has no other use, so it also applies on loopback.
-        let (token_file, tls) = (self.token_file.map(Path::to_owned), self.tls.or(Some(true)));
+        let token_file = self.token_file.map(Path::to_owned);
+        let tls = self.tls.or(Some(true));
         Ok(Some(Settings { address, token_file, identity, tls, dev: self.dev }))
     }
 

@@ -264,14 +264,16 @@ async fn each_job_of_a_batch_has_its_own_result_and_uses_one_attempt() {
     // Three full batches, so none waits for the linger time.
     bus.publish("echo.jobs", 12, |index| index.to_string()).await;
     let client = bus.client(bus.token("admin", &[])).await;
-    let (options, batching) = (RunOptions::new("echo.jobs", "echo"), Batching::new(4, TIMEOUT / 2));
+    let options = RunOptions::new("echo.jobs", "echo");
+    let batching = Batching::new(4, TIMEOUT / 2);
     let mut results = Vec::new();
     let shutdown = async { results = bus.results("echo.results", 12).await };
     run_batches(&client, registration("echo-1"), options, batching, Batched, shutdown).await.unwrap();
 
     assert_eq!(results.len(), 12);
     for result in &results {
-        let (key, cause) = (std::str::from_utf8(&result.key).unwrap(), result.cause.as_ref().unwrap());
+        let key = std::str::from_utf8(&result.key).unwrap();
+        let cause = result.cause.as_ref().unwrap();
         let expected = match key {
             "0" => "returned 0 results for 1 jobs".to_owned(),
             "5" => "panicked: five".to_owned(),
@@ -329,11 +331,16 @@ impl HttpWorker {
     async fn start(open: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (posts, first) = (Arc::<AtomicU32>::default(), Arc::<Notify>::default());
+        let posts = Arc::<AtomicU32>::default();
+        let first = Arc::<Notify>::default();
         let open = tokio::sync::watch::Sender::new(open);
-        let (count, notify, gate) = (posts.clone(), first.clone(), open.clone());
+        let count = posts.clone();
+        let notify = first.clone();
+        let gate = open.clone();
         let distill = move |body: String| {
-            let (count, notify, mut gate) = (count.clone(), notify.clone(), gate.subscribe());
+            let count = count.clone();
+            let notify = notify.clone();
+            let mut gate = gate.subscribe();
             async move {
                 if count.fetch_add(1, Ordering::SeqCst) == 0 {
                     notify.notify_one();
@@ -414,7 +421,8 @@ async fn jobs_of_a_shim_that_dies_are_done_by_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shim_returns_large_results_if_its_queue_allows_them() {
-    let (bus, worker) = (Bus::start().await, HttpWorker::start(true).await);
+    let bus = Bus::start().await;
+    let worker = HttpWorker::start(true).await;
     bus.create("genesis.jobs").await;
     let client = bus.client(bus.token("admin", &[])).await;
     let file = bus._directory.path().join("shim.token");
@@ -507,7 +515,8 @@ async fn holding_worker(starts: StartLog, open: tokio::sync::watch::Receiver<boo
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let distill = move |headers: axum::http::HeaderMap| {
-        let (starts, mut open) = (starts.clone(), open.clone());
+        let starts = starts.clone();
+        let mut open = open.clone();
         async move {
             let number = |name: &str| headers[name].to_str().unwrap().parse::<u64>().unwrap();
             let job = (number("x-arqon-job-partition") as u32, number("x-arqon-job-offset"));
@@ -530,11 +539,12 @@ async fn a_restart_uses_no_attempts_of_unstarted_jobs() {
         let topic = format!("{kind}.jobs");
         bus.create(&topic).await;
         bus.publish(&topic, 16, |index| format!("{{\"job_id\":{index}}}")).await;
-        let (starts, gate) = (StartLog::default(), tokio::sync::watch::Sender::new(false));
+        let starts = StartLog::default();
+        let gate = tokio::sync::watch::Sender::new(false);
         let worker = holding_worker(starts.clone(), gate.subscribe()).await;
         let start = |stopped: oneshot::Receiver<()>| {
-            let (runtime, stopped) =
-                (tokio::runtime::Runtime::new().unwrap(), async { stopped.await.unwrap_or_default() });
+            let runtime = tokio::runtime::Runtime::new().unwrap();
+            let stopped = async { stopped.await.unwrap_or_default() };
             let running = if is_shim {
                 let config =
                     shim_config(&bus, worker, "one-name", "drain_ms = 0\ntimeout_ms = 600000\nparallelism = 1");
@@ -544,7 +554,8 @@ async fn a_restart_uses_no_attempts_of_unstarted_jobs() {
                 let options =
                     RunOptions { drain: Duration::ZERO, lease, parallelism: 1, ..RunOptions::new(&*topic, "native") };
                 let operator = Holding(starts.clone(), gate.subscribe());
-                let (server, token) = (bus.server(), bus.token("admin", &[]));
+                let server = bus.server();
+                let token = bus.token("admin", &[]);
                 runtime.spawn(async move {
                     let client = Client::connect(Options::new([server], token)).await?;
                     run(&client, registration("one-name"), options, operator, stopped).await

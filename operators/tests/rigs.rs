@@ -39,7 +39,9 @@ impl Lab {
     }
 
     async fn register(&self, name: &str) {
-        let (operator_id, instance, operator_type) = (name.into(), name.into(), "rig".into());
+        let operator_id = name.into();
+        let instance = name.into();
+        let operator_type = "rig".into();
         let registration = wire::OperatorRegistration {
             operator_id,
             instance,
@@ -55,7 +57,9 @@ impl Lab {
     /// A registered gateway with a client of its own. It sends no heartbeats, so a long test registers it again.
     async fn gateway(&self, name: &str, group: &str, lease: Duration) -> Worker {
         self.register(name).await;
-        let (group, worker, operator_id) = (group.into(), name.into(), Some(name.into()));
+        let group = group.into();
+        let worker = name.into();
+        let operator_id = Some(name.into());
         let options = WorkerOptions { group, worker, operator_id, lease, ..Default::default() };
         connect(&self.cluster).await.worker(JOBS, options).await.unwrap()
     }
@@ -96,7 +100,8 @@ async fn error_of(job: &JobHandle) -> String {
 #[tokio::test]
 async fn a_cancelled_job_keeps_the_rig_until_its_pulse_has_ended() {
     let lab = Lab::start(1).await;
-    let (first, _second) = (lab.submit().await, lab.submit().await);
+    let first = lab.submit().await;
+    let _second = lab.submit().await;
     let mut gateway = lab.gateway("a", "g", LONG_LEASE).await;
     let job = next(&mut gateway).await;
     assert!(!lab.has_job_for("g").await && !lab.has_job_for("other").await);
@@ -193,7 +198,8 @@ async fn a_gateway_that_is_cut_off_is_interrupted_by_its_own_clock() {
 #[tokio::test]
 async fn an_emergency_stop_names_silent_gateways_and_holds_over_a_restart() {
     let mut lab = Lab::start(1).await;
-    let (_first, _second) = (lab.submit().await, lab.submit().await);
+    let _first = lab.submit().await;
+    let _second = lab.submit().await;
     let mut gateway = lab.gateway("a", "g", LONG_LEASE).await;
     let job = next(&mut gateway).await;
     let pulse = job.fire(JOULE, false).await.unwrap();
@@ -248,7 +254,8 @@ async fn an_open_pulse_holds_the_queue_and_the_stop_until_it_is_acknowledged() {
         .configure_queue(JOBS, wire::QueueSettingsChange { require_silence: Some(true), ..Default::default() })
         .await
         .unwrap();
-    let (_first, _second) = (lab.submit().await, lab.submit().await);
+    let _first = lab.submit().await;
+    let _second = lab.submit().await;
     let job = next(&mut lab.gateway("a", "g", LONG_LEASE).await).await;
     drop(job.fire(JOULE, false).await.unwrap());
     job.fire(JOULE, false).await.unwrap_err();
@@ -333,7 +340,8 @@ async fn a_waiting_job_names_a_missing_device_and_a_spent_budget() {
     let lab = Lab::start(1).await;
     let limits = Some(wire::Budget { microjoules: Some(1_000_000), ..Default::default() });
     lab.admin.budget(JOBS, Some(wire::BudgetChange { limits, reset: 0 })).await.unwrap();
-    let (_first, second) = (lab.submit().await, lab.submit().await);
+    let _first = lab.submit().await;
+    let second = lab.submit().await;
     let waits_because = async |reason: &str| {
         until(reason, async || format!("{:?}", second.describe().await.unwrap().wait).contains(reason)).await;
     };

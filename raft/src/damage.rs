@@ -102,7 +102,8 @@ impl RegisteredLog {
     }
 
     fn summary(&self) -> DamageSummary {
-        let (damaged, state) = (self.log.damaged(), self.state());
+        let damaged = self.log.damaged();
+        let state = self.state();
         DamageSummary {
             group: self.log.group(),
             replica: self.log.replica(),
@@ -145,7 +146,8 @@ impl Repairs {
         voters_at_open: Vec<BTreeSet<NodeId>>,
         placement: BTreeSet<NodeId>,
     ) -> Arc<RegisteredLog> {
-        let (repaired_count, state) = (AtomicU64::new(0), Mutex::default());
+        let repaired_count = AtomicU64::new(0);
+        let state = Mutex::default();
         let registered = Arc::new(RegisteredLog { log, voters_at_open, placement, repaired_count, state });
         self.logs().insert(registered.log.group(), registered.clone());
         self.wake.notify_one();

@@ -528,8 +528,10 @@ impl Group {
 
     /// The checkpoint of the state right after the entry `through`.
     async fn compute_checkpoint(&self, blank: Box<dyn StateMachine>, through: LogPosition) -> io::Result<Bytes> {
-        let (log, repairs) = (&self.inner.log, &self.inner.repairs);
-        let (has_threads, replay_log) = (log.store_has_threads(), log.clone());
+        let log = &self.inner.log;
+        let repairs = &self.inner.repairs;
+        let has_threads = log.store_has_threads();
+        let replay_log = log.clone();
         let mut replay = run_blocking(has_threads, move || Replay::begin(blank, replay_log, through)).await??;
         let mut unrepaired = None;
         loop {

@@ -278,7 +278,9 @@ impl Host {
     /// [`OpenError`]. A quarantined replica stays registered, and requests from peers get the quarantine as an error.
     pub fn open(&self, spec: GroupSpec, machine: Box<dyn StateMachine>) -> BoxFuture<'_, Result<Group, OpenError>> {
         Box::pin(async move {
-            let (group, replica, owner) = (spec.group, spec.replica, spec.owner.clone());
+            let group = spec.group;
+            let replica = spec.replica;
+            let owner = spec.owner.clone();
             if self.shared.groups.read().contains_key(&group) {
                 return Err(OpenError::AlreadyOpen(group));
             }
@@ -332,7 +334,8 @@ impl Host {
             // Register for repair before openraft reads the log, since it may need damaged entries.
             let registered = repairs.add(log.clone(), voter_nodes(machine.members()), spec.nodes.clone());
             let mut store = LogStore::new(log.clone(), installed, spec.initial.len() == 1, repairs.clone());
-            let (appended, missing) = (store.appended(), store.missing());
+            let appended = store.appended();
+            let missing = store.missing();
             if let Err(error) = store.read_vote().await {
                 repairs.remove(group);
                 return Err(self.quarantine(group, replica, error.to_string()));
@@ -593,7 +596,8 @@ async fn save_state(group: &Group) {
 }
 
 async fn transfer_leadership(host: &Host, group: &Group, may_lead: &(dyn Fn(&Group, NodeId) -> bool + Sync)) {
-    let (status, own) = (group.status(), host.shared.node);
+    let status = group.status();
+    let own = host.shared.node;
     let mut voters = status.voters.clone();
     voters.retain(|node| host.peer_reachable(*node));
     if !status.is_leader || 2 * voters.len() <= status.voters.len() {

@@ -246,7 +246,8 @@ mod tests {
 
     #[test]
     fn preferred_leader_times_out_first_after_startup() {
-        let (first, other) = (liveness(true, 1, 0), liveness(false, 1, 0));
+        let first = liveness(true, 1, 0);
+        let other = liveness(false, 1, 0);
         for replica in 1..=100 {
             assert!(timeout_ms(&first, replica) < timeout_ms(&other, replica + 1_000));
         }

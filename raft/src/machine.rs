@@ -273,7 +273,9 @@ impl Machine {
     /// # Errors
     /// The entry was written by a newer version, or the replica has halted. The entry does not count as applied.
     pub(crate) fn apply_entry(&mut self, entry: &Entry) -> io::Result<Applied> {
-        let (at, next_index, next_offset) = (position(&entry.log_id), self.next_index(), self.next_offset);
+        let at = position(&entry.log_id);
+        let next_index = self.next_index();
+        let next_offset = self.next_offset;
         let outcome = self.with_inner(format_args!("applying entry {}-{}", at.term, at.index), |inner| {
             assert!(at.index.0 >= next_index, "entries are applied in order, each once");
             let EntryPayload::Normal(batch) = &entry.payload else { return Ok(Bytes::new()) };
@@ -326,7 +328,8 @@ impl Replay {
     /// # Errors
     /// Entries are damaged or missing, or the disk failed.
     pub(crate) fn run(&mut self) -> Result<Bytes, ReadError> {
-        let (machine, through) = (&mut self.machine, self.through);
+        let machine = &mut self.machine;
+        let through = self.through;
         while machine.next_index() <= through.index.0 {
             let next = machine.next_index();
             let batches = machine.log.entries(RaftIndex(next)..through.index.next(), limits::APPEND_SIZE_MAX)?;
@@ -345,7 +348,8 @@ impl Replay {
 }
 
 fn unknown_entry(at: LogPosition, error: &DecodeError) -> io::Error {
-    let (term, index) = (at.term, at.index);
+    let term = at.term;
+    let index = at.index;
     let text = format!(
         "entry {term}-{index} cannot be applied: {error}; upgrade this node to the version that the other nodes run"
     );

@@ -78,7 +78,9 @@ impl Network {
 
     fn client(&self, target: u64, at: ReplicaAt, sends_heartbeats: bool) -> Client {
         let peer = self.shared.peers.get(NodeId(at.node));
-        let (shared, liveness, commit_delay_max) = (self.shared.clone(), self.liveness.clone(), self.commit_delay_max);
+        let shared = self.shared.clone();
+        let liveness = self.liveness.clone();
+        let commit_delay_max = self.commit_delay_max;
         let acknowledged_end = AtomicU64::new(0);
         Client {
             shared,
@@ -229,7 +231,8 @@ impl Client {
             Err(AppendError::Conflict { log_id: lost, .. }) if lost.index() < self.acknowledged_end.load(Relaxed) => {
                 let heartbeat =
                     AppendEntriesRequest { vote, prev_log_id: Some(*lost), entries: Vec::new(), leader_commit: None };
-                let (peer, frame) = (self.peer.clone(), self.frame(append_frame(heartbeat).0, 0));
+                let peer = self.peer.clone();
+                let frame = self.frame(append_frame(heartbeat).0, 0);
                 tokio::spawn(async move { peer.control.call(frame, Body::EMPTY, CONTROL_TIMEOUT).await.is_ok() });
                 let reason = Reason(format!("the follower has lost the acknowledged entry {}", lost.index()));
                 return Err(RPCError::Unreachable(Unreachable::new(&reason)));

@@ -238,7 +238,9 @@ async fn fetch(
     damage: &Damage,
     log_starts: &mut BTreeMap<NodeId, RaftIndex>,
 ) -> Result<Vec<Batch>, String> {
-    let (mut batches, mut size, mut next) = (Vec::new(), 0, damage.first);
+    let mut batches = Vec::new();
+    let mut size = 0;
+    let mut next = damage.first;
     let mut reasons: BTreeMap<u64, String> = BTreeMap::new();
     while next <= damage.last {
         let mut part = Vec::new();
@@ -317,7 +319,8 @@ pub(crate) async fn serve_entries(shared: &Shared, group: GroupId, request: wire
     let log = registered.log.clone();
     let committed_end = log.committed().map_or(0, |committed| committed.index.0 + 1);
     let end = request.last.saturating_add(1).min(committed_end);
-    let (first, end) = (RaftIndex(request.first), RaftIndex(end.max(request.first)));
+    let first = RaftIndex(request.first);
+    let end = RaftIndex(end.max(request.first));
     // Reads the disk, so keep it off the async workers.
     let has_threads = log.store_has_threads();
     let read = match run_blocking(has_threads, move || log.entries(first..end, limits::FETCH_SIZE_MAX)).await {

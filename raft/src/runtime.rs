@@ -150,7 +150,8 @@ mod tests {
         let (sender, mut receiver) = mpsc::Channel::channel(2);
         let (progress, watcher) = watch::Channel::channel([0; SENDER_COUNT]);
         let tasks = (0..SENDER_COUNT).map(|id| {
-            let (sender, mut watcher) = (sender.clone(), watcher.clone());
+            let sender = sender.clone();
+            let mut watcher = watcher.clone();
             tokio::spawn(async move {
                 for number in 0..MESSAGE_COUNT {
                     sender.send((id, number)).await.unwrap();

@@ -53,7 +53,8 @@ pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, permits: Arc
         };
         match accepted {
             Ok((stream, from)) => {
-                let (shared, mut stopping) = (shared.clone(), shared.stopping.subscribe());
+                let shared = shared.clone();
+                let mut stopping = shared.stopping.subscribe();
                 tokio::spawn(async move {
                     let end = tokio::select! {
                         end = serve(shared, stream, from.ip()) => end,
@@ -197,7 +198,9 @@ impl Connection {
     }
 
     fn dispatch(&mut self, frame: PeerFrame, body: Bytes) -> io::Result<()> {
-        let (group, replica, request_id) = (GroupId(frame.group), frame.target_replica, frame.request_id);
+        let group = GroupId(frame.group);
+        let replica = frame.target_replica;
+        let request_id = frame.request_id;
         let message = frame.body.ok_or_else(|| malformed("frame"))?;
         let body = match &message {
             Message::Append(append) => return self.append(group, replica, request_id, frame.session, append, body),
@@ -210,7 +213,8 @@ impl Connection {
             },
             _ => body,
         };
-        let (shared, node) = (self.shared.clone(), self.dialler.node);
+        let shared = self.shared.clone();
+        let node = self.dialler.node;
         let task = tokio::spawn(async move { handle(&shared, node, group, replica, message, body).await });
         let response = task.map(move |ended| match ended {
             Ok((message, body)) => (request_id, message, body),

@@ -505,7 +505,8 @@ mod tests {
         let entries = (0..).zip(sizes).map(|(index, size)| entry(index, size)).collect();
         append(&mut store, entries).await.await.unwrap();
         let counts = async |store: &mut LogStore| {
-            let (mut start, mut counts) = (0, Vec::new());
+            let mut start = 0;
+            let mut counts = Vec::new();
             while start < 6 {
                 let part = store.limited_get_log_entries(start, 6).await.unwrap();
                 assert_eq!(part[0].log_id.index(), start);

@@ -208,7 +208,8 @@ fn figure_lines(canary: &Canary) -> Vec<String> {
 
 /// A canary for people: its state on the first line, then the counts and limits.
 pub fn canary_text(canary: &Canary) -> String {
-    let (percent, limits) = (f64::from(canary.share) / 1e4, canary.limits.unwrap_or_default());
+    let percent = f64::from(canary.share) / 1e4;
+    let limits = canary.limits.unwrap_or_default();
     let state = match canary.phase() {
         CanaryPhase::Running if canary.reason.is_empty() => format!("gets {percent}% of the live jobs"),
         CanaryPhase::Running => format!("gets {percent}% of the live jobs, and is over a limit: {}", canary.reason),
@@ -230,7 +231,8 @@ pub fn canary_text(canary: &Canary) -> String {
 
 /// A canary as JSON, with the fields of its promotion.
 pub fn canary_document(canary: &Canary) -> Value {
-    let (mut document, limits) = (promotion_document(canary.promotion()), canary.limits.unwrap_or_default());
+    let mut document = promotion_document(canary.promotion());
+    let limits = canary.limits.unwrap_or_default();
     let groups: std::collections::BTreeSet<_> = canary.pools.iter().map(|pool| &pool.group).collect();
     document["id"] = canary.id.into();
     document["phase"] = canary.phase().as_str_name().trim_start_matches("CANARY_PHASE_").to_lowercase().into();

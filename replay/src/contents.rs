@@ -34,7 +34,8 @@ async fn download(client: &Client, event: &Event) -> Result<Outcome, Error> {
     // The artifact itself is compared, so its name in the payload need only say which one it is.
     let (payload, artifacts) = with_artifact_names(&event, |index, _| format!("artifact:{index}"));
     event.payload = payload;
-    let (mut contents, mut size_left) = (Vec::new(), CONTENT_SIZE_MAX);
+    let mut contents = Vec::new();
+    let mut size_left = CONTENT_SIZE_MAX;
     for name in event.artifacts() {
         let content = match content(client, &name, size_left).await {
             Err(error) if error.code() == Some(ErrorCode::AuthorizationDenied) => {
@@ -49,7 +50,8 @@ async fn download(client: &Client, event: &Event) -> Result<Outcome, Error> {
 }
 
 async fn content(client: &Client, name: &ArtifactName, size_max: u64) -> Result<Outcome, Error> {
-    let (mut reader, mut bytes) = (client.artifact_reader(name).await?, Vec::new());
+    let mut reader = client.artifact_reader(name).await?;
+    let mut bytes = Vec::new();
     if reader.size() > size_max {
         return Ok(by_digest(&format!("only {} MiB per result are compared by content", CONTENT_SIZE_MAX >> 20)));
     }

@@ -85,7 +85,8 @@ impl Replay {
 
     /// The request that starts this replay's baseline: the same jobs on the old `version`.
     pub fn baseline_request(&self, version: String) -> wire::StartReplayRequest {
-        let (name, baseline) = (format!("{}.baseline", self.spec.name), self.spec.name.clone());
+        let name = format!("{}.baseline", self.spec.name);
+        let baseline = self.spec.name.clone();
         let spec = wire::ReplaySpec { name, version, baseline, ..self.spec.clone() };
         wire::StartReplayRequest { spec: Some(spec), ..Default::default() }
     }
@@ -220,7 +221,9 @@ impl Replay {
             let jobs = self.state.driver.as_ref().map_or(0, |driver| driver.jobs);
             return (jobs, self.job_count().map_or(0.0, |count| (jobs as f64 / count.max(1) as f64).min(1.0)));
         }
-        let (mut jobs, mut completed, mut all) = (0, 0.0, 0.0);
+        let mut jobs = 0;
+        let mut completed = 0.0;
+        let mut all = 0.0;
         for range in &self.spec.ranges {
             let size = (range.end - range.first) as f64;
             all += size;

@@ -212,7 +212,8 @@ pub(super) async fn compare(
         }
     }
     if let Some(baseline) = baseline.filter(|_| 2 * summary.noise.failing_once > summary.noise.jobs) {
-        let (operator, results) = (baseline.operator(), &baseline.spec.results);
+        let operator = baseline.operator();
+        let results = &baseline.spec.results;
         warnings.push(format!(
             "for most jobs, {operator} failed in only one of its two runs; check that it is replay_safe (the \
              baseline's results are in {results})"
@@ -268,7 +269,8 @@ fn caveats(
     replayed: &Replayed,
 ) -> Vec<String> {
     let OriginalsInfo { skipped_count, baseline_mismatch_count, own_count, rolled_back_count, .. } = originals_info;
-    let (operator, ids) = (replay.operator(), Vec::from_iter(replayed.operators.iter().take(ID_COUNT_MAX)));
+    let operator = replay.operator();
+    let ids = Vec::from_iter(replayed.operators.iter().take(ID_COUNT_MAX));
     let baseline_operator = baseline.map(Replay::operator).unwrap_or_default();
     let caveats = [
         (

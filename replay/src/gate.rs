@@ -111,9 +111,12 @@ impl Gate<'_> {
 
     /// Why `--min-jobs` is not met.
     fn lack_of_jobs(&self, Summary { counts, score, .. }: &Summary) -> Option<String> {
-        let (succeeded, all, required) =
-            (counts.both_succeeded(), counts.selected(), self.min_jobs.unwrap_or(0).max(1));
-        let (both_failed, newly_failing, missing) = (counts.both_failed, counts.newly_failing, counts.missing);
+        let succeeded = counts.both_succeeded();
+        let all = counts.selected();
+        let required = self.min_jobs.unwrap_or(0).max(1);
+        let both_failed = counts.both_failed;
+        let newly_failing = counts.newly_failing;
+        let missing = counts.missing;
         let is_scored = score.as_ref().is_some_and(|score| score.check().is_some());
         let scored = score.as_ref().and_then(|score| score.overall).map_or(0, |overall| overall.jobs);
         if succeeded < required {
@@ -259,8 +262,8 @@ mod tests {
     fn a_condition_accepts_only_the_reasons_that_it_limits() {
         use PathStatus::{Fail, Inconclusive, Unjudgeable};
         let equal = Counts { jobs: 100, equal: 100, ..Counts::default() };
-        let (changed, flaky) =
-            (Counts { equal: 98, changed: 2, ..equal }, Counts { equal: 98, newly_failing: 2, ..equal });
+        let changed = Counts { equal: 98, changed: 2, ..equal };
+        let flaky = Counts { equal: 98, newly_failing: 2, ..equal };
         let undecided = Counts { undecided: 2, ..changed };
         for (counts, noisy, unrelated, explicit) in [
             (changed, Some(("label", Fail)), "data.newly_failing == 0", "data.changed <= 2"),

@@ -129,7 +129,8 @@ impl<'a> Inputs<'a> {
             Some(open) => open,
             None => {
                 let earliest = self.client.list_offsets(self.topic, partition, From::Earliest).await?;
-                let (from, partitions) = (From::Offset(offset.max(earliest)), Some(vec![partition]));
+                let from = From::Offset(offset.max(earliest));
+                let partitions = Some(vec![partition]);
                 let options =
                     ConsumerOptions { from, partitions, stop_at_end: true, bytes_max: 128 << 10, ..Default::default() };
                 let mut consumer = self.client.consumer(self.topic, options).await?.with_payload_references();

@@ -164,7 +164,8 @@ impl Manifest {
 
 /// The digest of the jobs that have a result, and the digest of those results.
 async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), Error> {
-    let (id, spec) = (replay.id(), &replay.spec);
+    let id = replay.id();
+    let spec = &replay.spec;
     let mut outputs = BTreeMap::new();
     let options = ConsumerOptions { stop_at_end: true, ..Default::default() };
     // The reference to a large payload has its digest.

@@ -63,7 +63,8 @@ pub fn live_versions(known: &[OperatorStatus], name: &str) -> BTreeSet<String> {
 
 /// Why no worker accepts the jobs of an unfinished replay, if that is known.
 pub fn waiting_reason(replay: &Replay, known: &[OperatorStatus]) -> Option<String> {
-    let (operator, source) = (replay.operator(), &replay.spec.source);
+    let operator = replay.operator();
+    let source = &replay.spec.source;
     if replay.has_ended() {
         return None;
     }
@@ -101,7 +102,9 @@ pub(super) mod tests {
     use super::*;
 
     pub(in super::super) fn status(id: &str, operator_type: &str, version: &str, live: bool) -> OperatorStatus {
-        let (operator_id, operator_type, version) = (id.into(), operator_type.into(), version.into());
+        let operator_id = id.into();
+        let operator_type = operator_type.into();
+        let version = version.into();
         let registration = OperatorRegistration { operator_id, operator_type, version, ..Default::default() };
         OperatorStatus { registration: Some(registration), live, ..Default::default() }
     }

@@ -109,7 +109,9 @@ impl<'a> OriginalResults<'a> {
             cause.operator_version == self.replay.spec.version
                 && (replayed.operators.contains(id) || producers.operators.contains(id))
         };
-        let (mut baseline_mismatch_count, mut own, mut producer_versions) = (0, HashSet::new(), BTreeSet::new());
+        let mut baseline_mismatch_count = 0;
+        let mut own = HashSet::new();
+        let mut producer_versions = BTreeSet::new();
         let mut left_out = HashSet::new();
         let mut add = |job, outcome: Option<&Loaded>, cause: &Cause| {
             if is_own(cause) && skips_own {
@@ -139,10 +141,12 @@ impl<'a> OriginalResults<'a> {
                 }
             }
         };
-        let (selects_all_jobs, is_unrestricted) = (self.replay.selects_all_jobs(), self.replay.is_unrestricted());
+        let selects_all_jobs = self.replay.selects_all_jobs();
+        let is_unrestricted = self.replay.is_unrestricted();
         let all_count = self.replay.spec.ranges.iter().map(|range| range.end - range.first).sum();
         let mut remaining: u64 = if is_unrestricted { all_count } else { replayed.jobs.len() as u64 };
-        let (mut skipped, mut missing) = (HashSet::new(), HashSet::new());
+        let mut skipped = HashSet::new();
+        let mut missing = HashSet::new();
         self.for_each_result(&replayed.jobs, |job, event, cause, outcome| {
             // Such a result says nothing about any version.
             let is_cancelled_or_expired = matches!(event.outcome(), Outcome::Cancelled | Outcome::Expired);

@@ -41,7 +41,8 @@ pub(super) async fn add_replayed(
     comparison: &mut Comparison,
 ) -> Result<Replayed, Error> {
     let from = From::Time(replay.state.created_ms.saturating_sub(CLOCK_SKEW_MS));
-    let (id, mut replayed) = (replay.id(), Replayed::default());
+    let id = replay.id();
+    let mut replayed = Replayed::default();
     for_each_result(
         client,
         &replay.spec.results,
@@ -88,7 +89,8 @@ pub async fn publish_times(client: &Client, spec: &wire::ReplaySpec) -> Result<[
     let mut times = [None; 2];
     for range in spec.ranges.iter().filter(|range| range.first < range.end) {
         for (time, offset) in times.iter_mut().zip([range.first, range.end - 1]) {
-            let (topic, partition) = (spec.source.clone(), range.partition);
+            let topic = spec.source.clone();
+            let partition = range.partition;
             let fetch = wire::Fetch { topic, partition, offset, bytes_max: 1, ..Default::default() };
             let found = match client.fetch_raw(fetch).await {
                 Ok(fetched) => fetched.batches.first().map(|batch| batch.header.time_ms),
@@ -127,7 +129,8 @@ pub(super) async fn for_each_result(
 /// The payload, and the digests of the event's artifacts. An artifact's name includes where and when it was uploaded, so
 /// in a text payload it is replaced by what `rename` makes of its index and digest.
 pub(super) fn with_artifact_names(event: &Event, rename: fn(usize, &str) -> String) -> (Bytes, String) {
-    let (mut payload, mut digests) = (event.payload.clone(), Vec::new());
+    let mut payload = event.payload.clone();
+    let mut digests = Vec::new();
     for name in event.headers.get(ARTIFACTS_HEADER).into_iter().flat_map(|names| names.split_whitespace()) {
         let digest =
             name.parse().map_or_else(|_| name.to_owned(), |name: ArtifactName| format!("sha256:{}", name.sha256()));

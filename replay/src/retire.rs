@@ -132,7 +132,8 @@ mod tests {
 
     fn promotion(name: &str, version: &str, retires: &[&str]) -> Promotion {
         let retires = retires.iter().map(|version| (*version).to_owned()).collect();
-        let (operator_type, version) = (name.to_owned(), version.to_owned());
+        let operator_type = name.to_owned();
+        let version = version.to_owned();
         Promotion { operator_type, version, retires, matches_id: name != "generic", ..Default::default() }
     }
 

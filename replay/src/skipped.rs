@@ -61,7 +61,8 @@ async fn count_filter_errors(client: &Client, spec: &ReplaySpec) -> Result<u64, 
     let mut failed = HashSet::new();
     for range in spec.ranges.iter().filter(|range| range.first < range.end) {
         let earliest = client.list_offsets(&spec.source, range.partition, From::Earliest).await?;
-        let (from, partitions) = (From::Offset(range.first.max(earliest)), Some(vec![range.partition]));
+        let from = From::Offset(range.first.max(earliest));
+        let partitions = Some(vec![range.partition]);
         let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
         let mut jobs = client.consumer(&spec.source, options).await?.with_payload_references();
         while let Some(job) = jobs.next().await?.filter(|job| job.offset < range.end) {

@@ -197,7 +197,8 @@ async fn incomplete_range(connect: &dyn Connector, replay: &Replay) -> String {
     // Reading the topic needs a permission that starting a replay does not.
     let oldest = async { publish_times(&connect.client().await.ok()?, &replay.spec).await.ok()?[0] }.await;
     let start = oldest.map_or_else(|| "the oldest retained job".to_owned(), format_time);
-    let (source, partitions) = (&replay.spec.source, &replay.trimmed);
+    let source = &replay.spec.source;
+    let partitions = &replay.trimmed;
     format!(
         "the range may be incomplete: retention has removed older jobs of {source} (partitions {partitions:?}); the \
          replay starts at {start}"

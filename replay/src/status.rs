@@ -55,8 +55,10 @@ impl Throughput {
     /// The current rate. It predicts the remaining time better than the mean, which includes pauses and time without
     /// workers.
     pub fn between(before: &Replay, now: &Replay, time: Duration) -> Option<Self> {
-        let ((jobs_before, done_before), (jobs, done)) = (before.completion(), now.completion());
-        let (count, seconds) = (jobs.saturating_sub(jobs_before), time.as_secs_f64());
+        let (jobs_before, done_before) = before.completion();
+        let (jobs, done) = now.completion();
+        let count = jobs.saturating_sub(jobs_before);
+        let seconds = time.as_secs_f64();
         let is_known = before.unknown_partitions().is_empty() && now.unknown_partitions().is_empty();
         let is_measurable = is_known && count >= SAMPLE_JOB_COUNT_MIN && done > done_before && !now.has_ended();
         is_measurable.then(|| Self {

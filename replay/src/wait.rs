@@ -25,7 +25,8 @@ pub async fn until_done(
 ) -> Result<Vec<Replay>, Error> {
     let mut done = Vec::new();
     for replay in replays {
-        let (ended, name) = (until_ended(connect, replay, progress).await?, &replay.spec.name);
+        let ended = until_ended(connect, replay, progress).await?;
+        let name = &replay.spec.name;
         if ended.state.phase() == wire::ReplayPhase::Cancelled {
             return Err(Error::failed(format!("replay {name} was cancelled")));
         }
@@ -46,9 +47,11 @@ async fn until_ended(connect: &dyn Connector, replay: &Replay, progress: Progres
 
 /// Polls a replay until it has ended.
 pub(super) async fn watch(connect: &dyn Connector, replay: &Replay, progress: ProgressFn<'_>) -> Result<Replay, Error> {
-    let (name, mut is_reported) = (&replay.spec.name, false);
+    let name = &replay.spec.name;
+    let mut is_reported = false;
     let mut control = connect.control().await?;
-    let (mut is_new_connection, mut warn_at) = (true, Instant::now() + WARNING_INTERVAL);
+    let mut is_new_connection = true;
+    let mut warn_at = Instant::now() + WARNING_INTERVAL;
     loop {
         let request = control.request(wire::DescribeReplayRequest { name: name.clone(), ..Default::default() });
         match control.client().describe_replay(request).await.map(|response| Replay::from(response.into_inner())) {

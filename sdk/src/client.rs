@@ -156,7 +156,8 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] for wrong options, or as [`Client::describe_topic`].
     pub async fn producer(&self, topic: &str, options: ProducerOptions) -> Result<Producer, Error> {
-        let (producer, session) = (self.session.producer(topic, options, false).await?, self.session.clone());
+        let producer = self.session.producer(topic, options, false).await?;
+        let session = self.session.clone();
         Ok(producer.with_store(Arc::new(move |topic, job| Box::pin(large_payload::store(session.clone(), topic, job)))))
     }
 

@@ -119,7 +119,8 @@ impl Consumer {
         position: &Position,
         options: ConsumerOptions,
     ) -> Result<Self, Error> {
-        let (topic, deadline) = (position.topic(), Instant::now() + router.options.connect_timeout);
+        let topic = position.topic();
+        let deadline = Instant::now() + router.options.connect_timeout;
         loop {
             let description = router.describe_fresh(topic).await?;
             let has_ids = !position.topic_id().is_empty() && !description.topic_id.is_empty();
@@ -216,7 +217,8 @@ impl Consumer {
             true => tokio::spawn(feed.run_and_grow()).abort_handle(),
             false => tokio::spawn(feed.run()).abort_handle(),
         };
-        let (ready, stop_at_end) = (VecDeque::new(), options.stop_at_end);
+        let ready = VecDeque::new();
+        let stop_at_end = options.stop_at_end;
         Ok(Self { ready, messages, position, failed: None, stop_at_end, feed, loader: None, held: None })
     }
 

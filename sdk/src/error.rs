@@ -181,7 +181,8 @@ impl Error {
             _ if !event.quarantined && reasons.starts_with("schema ") => reasons,
             _ => format!("{action}: {reasons}"),
         };
-        let (code, field) = (ErrorCode::PolicyBlocked.into(), "payload".to_owned());
+        let code = ErrorCode::PolicyBlocked.into();
+        let field = "payload".to_owned();
         wire::Error { code, message, field, blocked: vec![event.clone()], ..Default::default() }.into()
     }
 

@@ -202,7 +202,8 @@ impl Interlocks {
         operator_id: &str,
         worker: &str,
     ) -> Arc<Interlock> {
-        let (operator_id, worker) = (operator_id.to_owned(), worker.to_owned());
+        let operator_id = operator_id.to_owned();
+        let worker = worker.to_owned();
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let watched = all.entry((operator_id.clone(), worker.clone())).or_default();
         watched.state.send_modify(|state| _ = state.rigs.entry(queue.topic.clone()).or_default());
@@ -228,7 +229,8 @@ mod tests {
     fn a_stop_holds_until_a_server_reports_it_lifted() {
         let none = wire::StopStatus { checks_latches: true, ..Default::default() };
         let stop = Some(wire::OperatorStop { id: 7, now: true, ..Default::default() });
-        let (stopped, mut state) = (wire::StopStatus { stop, ..none.clone() }, State::default());
+        let stopped = wire::StopStatus { stop, ..none.clone() };
+        let mut state = State::default();
         state.rigs.insert("lamp.jobs".into(), RigState::default());
         state.update(0, stopped.clone());
         state.update(7, none.clone());

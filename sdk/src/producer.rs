@@ -321,7 +321,8 @@ impl Producer {
     /// The queue has not opted in to large payloads, or the upload failed.
     #[doc(hidden)]
     pub async fn with_payload_stored(&self, job: NewEvent) -> Result<NewEvent, Error> {
-        let (topic, size) = (&self.shared().topic, job.payload.len());
+        let topic = &self.shared().topic;
+        let size = job.payload.len();
         let Some(store) = self.store.as_ref().filter(|_| size > PAYLOAD_SIZE_MAX) else { return Ok(job) };
         if !self.inner.router.describe_fresh(topic).await?.queue.as_ref().is_some_and(|queue| queue.large_payloads) {
             let reason = format!(
@@ -380,7 +381,8 @@ impl Producer {
 
     /// Adds a validated record to its partition's batch. `permit` reserves the buffer space.
     fn add(&self, event: &NewEvent, record: &RecordParts<'_>, permit: SemaphorePermit<'_>) -> Result<Delivery, Error> {
-        let (layouts, shared) = (&self.inner.layouts, self.shared());
+        let layouts = &self.inner.layouts;
+        let shared = self.shared();
         if event.id.is_none()
             && !self.inner.is_compacted
             && let Some(delivery) = shared.dedup.join(record, shared.request_timeout)

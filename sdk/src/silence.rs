@@ -260,7 +260,8 @@ impl Silencer {
             rig.open.iter().flat_map(|pulse| &pulse.holder).all(|it| it.worker != self.request.worker)
         };
         let Some(hook) = state.any_hook() else { return self.read_rig().await.map(is_clear) };
-        let (claim, sent) = (rand::random_range(1..u64::MAX), Instant::now());
+        let claim = rand::random_range(1..u64::MAX);
+        let sent = Instant::now();
         let rig = self.send(SilenceStep::Claim, claim, String::new()).await?;
         if rig.holder.as_ref().is_none_or(|holder| holder.claim != claim) {
             return Ok(is_clear(rig));

@@ -133,7 +133,8 @@ impl Worker {
                 .as_ref()
                 .map(|id| session.interlocks.open(&router, description, id, &options.worker));
             let operator_id = options.operator_id.clone().unwrap_or_default();
-            let (worker, servers) = (options.worker.clone(), router.servers_of(description));
+            let worker = options.worker.clone();
+            let servers = router.servers_of(description);
             Arc::new(Gateway { lease: options.lease, operator_id, worker, servers, interlock })
         });
         // A late renewal interrupts a pulse, so leave more time for a change of leader.
@@ -169,16 +170,19 @@ impl Worker {
             next_jobs: NextJobs::new(slots.clone()),
             watches_cancelled: watch::Sender::new(()),
         });
-        let (name, leases) = (options.worker.clone(), Arc::downgrade(&shared.leases));
+        let name = options.worker.clone();
+        let leases = Arc::downgrade(&shared.leases);
         tokio::spawn(cancellations::watch(router.clone(), queue.clone(), name, leases, watch_queue));
         tokio::spawn(result_writer::write(session, Arc::downgrade(&shared), result_queue));
         tokio::spawn(settle(router.clone(), queue.clone(), Arc::downgrade(slots.free()), settle_queue));
         tokio::spawn(renew(router, queue, Arc::downgrade(&shared.leases), options.lease, renewal_pause));
         let (stop, stopped) = watch::channel(false);
-        let (isolation_timeout, is_group_named) = (Some(options.lease), options.group != DEFAULT_GROUP);
+        let isolation_timeout = Some(options.lease);
+        let is_group_named = options.group != DEFAULT_GROUP;
         let poller = Poller::new(shared.clone(), description, slots.clone(), sender, registration.is_some());
         tokio::spawn(poller.run(stopped));
-        let (ready, may_retry) = (VecDeque::new(), description.attempts_max != 1);
+        let ready = VecDeque::new();
+        let may_retry = description.attempts_max != 1;
         Ok(Self {
             jobs,
             ready,
@@ -205,7 +209,8 @@ impl Worker {
     /// [`Error::Invalid`] for an invalid label or more than 63; `UPGRADE_UNFINISHED` if the cluster is too old.
     pub fn set_labels(&mut self, labels: Vec<String>) -> Result<(), Error> {
         // The worker adds one label of its own.
-        let (count, count_max) = (labels.len(), WORKER_LABEL_COUNT_MAX - 1);
+        let count = labels.len();
+        let count_max = WORKER_LABEL_COUNT_MAX - 1;
         if count > count_max {
             return Err(Error::invalid("labels", format!("has {count} entries, the limit is {count_max}")));
         }
@@ -534,7 +539,8 @@ impl Worker {
         // A pending long poll would immediately lease the jobs that are returned here.
         let deadline = Instant::now() + RETURN_TIMEOUT;
         let _has_stopped_polling = timeout_at(deadline, self.stop.closed()).await;
-        let (mut count, mut outcomes) = (0, Vec::new());
+        let mut count = 0;
+        let mut outcomes = Vec::new();
         for (queue_partition, leases) in self.shared.leases.end_all() {
             count += leases.len();
             let (reply, outcome) = oneshot::channel();
@@ -558,7 +564,8 @@ impl Worker {
         self.stop.send_replace(true);
         self.jobs.close();
         self.ready.clear();
-        let (slots, slot_count) = (self.slots.free().clone(), self.slots.close());
+        let slots = self.slots.free().clone();
+        let slot_count = self.slots.close();
         let all = async {
             while let Some(undelivered) = self.jobs.recv().await {
                 drop(undelivered);

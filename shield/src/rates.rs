@@ -98,7 +98,9 @@ mod tests {
     #[test]
     fn the_tenant_rate_is_shared_only_within_a_tenant() {
         let rates = Rates::new(&limits(10, 15));
-        let (first, second, other) = (rates.session("a"), rates.session("a"), rates.session("b"));
+        let first = rates.session("a");
+        let second = rates.session("a");
+        let other = rates.session("b");
         assert!(first.take(10).is_ok());
         assert!(first.take(1).is_err(), "the connection's allowance is used up");
         assert!(second.take(10).is_err(), "only 5 of the tenant's allowance remain");

@@ -107,7 +107,8 @@ impl Requests {
         let window = usize::try_from(hello.credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
         let name: String = hello.client.chars().filter(|c| !c.is_control()).take(100).collect();
         let (options, credentials) = shared.tls.trust(shared.config.options(&token, &name), Credentials::token(token));
-        let (all_brokers, checker) = (options.clone(), shared.clone());
+        let all_brokers = options.clone();
+        let checker = shared.clone();
         let client = shared.brokers.client(options, credentials)?;
         client.relay_hello(hello);
         let mut polls = JoinSet::new();
@@ -233,7 +234,8 @@ impl Requests {
                 .reject(request_id, overloaded("too many long polls are pending; retry later".to_owned()))
                 .await;
         };
-        let (responder, permits) = (self.responder.clone(), self.poll_permits.clone());
+        let responder = self.responder.clone();
+        let permits = self.poll_permits.clone();
         self.polls.spawn(async move {
             let Ok(permit) = permits.acquire_owned().await else { return };
             let pending = PendingRequest { request_id, permit, started: Instant::now(), is_timed: false };

@@ -108,15 +108,19 @@ impl Shield {
             let bind = async |key, address| {
                 TcpListener::bind(address).await.map_err(|source| StartError::Listen { key, address, source })
             };
-            let (clients, admins) = (bind("listen", listen).await?, bind("admin", admin).await?);
+            let clients = bind("listen", listen).await?;
+            let admins = bind("admin", admin).await?;
             let local = |key, address, listener: &TcpListener| {
                 listener.local_addr().map_err(|source| StartError::Listen { key, address, source })
             };
-            let (address, admin_address) = (local("listen", listen, &clients)?, local("admin", admin, &admins)?);
-            let (rates, memory) = (Rates::new(&config.limits), Memory::new(&config.limits));
+            let address = local("listen", listen, &clients)?;
+            let admin_address = local("admin", admin, &admins)?;
+            let rates = Rates::new(&config.limits);
+            let memory = Memory::new(&config.limits);
             let tenants = Tenants::new(config.limits.tenant_connections);
             let policies = Policies::default();
-            let (metrics, stopped) = (Metrics::new(), AtomicU64::default());
+            let metrics = Metrics::new();
+            let stopped = AtomicU64::default();
             let rejections = RejectionQueue::new();
             let shared = Shared {
                 config,
@@ -133,7 +137,8 @@ impl Shield {
             };
             let shared = Arc::new(shared);
             let (stop, stopping) = watch::channel(false);
-            let (reloader, until) = (shared.clone(), stopping.clone());
+            let reloader = shared.clone();
+            let until = stopping.clone();
             let tasks = vec![
                 (
                     "certificates",
@@ -246,7 +251,8 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener, mut stopping: watch:
             }
             continue;
         };
-        let (shared, stopping) = (shared.clone(), stopping.clone());
+        let shared = shared.clone();
+        let stopping = stopping.clone();
         sessions.spawn(async move {
             shared.metrics.connections.inc();
             connection(&shared, stream, stopping).await;

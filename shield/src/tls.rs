@@ -106,7 +106,8 @@ impl Tls {
     fn read(&self) -> Result<Loaded, ConfigError> {
         let mut loaded = Loaded::default();
         if let (Some(certificate_file), Some(key_file)) = (&self.certificate_file, &self.key_file) {
-            let (certificate, key) = (read("certificate", certificate_file)?, read("key", key_file)?);
+            let certificate = read("certificate", certificate_file)?;
+            let key = read("key", key_file)?;
             let identity = TlsIdentity { certificate: &certificate, key: &key };
             let file = |field| if field == "key" { key_file } else { certificate_file };
             let config = tls_server(identity, None)
@@ -185,7 +186,9 @@ impl Certificates {
 
     /// Watches the files and warns before the certificate expires, until shutdown.
     pub(crate) async fn watch_changes(&self, metrics: &Metrics, mut stopping: watch::Receiver<bool>) {
-        let (mut problem, mut reported, mut warned) = (None, None, None);
+        let mut problem = None;
+        let mut reported = None;
+        let mut warned = None;
         loop {
             let found = self.reload().err().map(|error| error.to_string());
             // The certificate and key are replaced one after the other, so report a problem only when it is seen twice.

@@ -210,7 +210,8 @@ fn fetch() -> Body {
 #[tokio::test]
 async fn each_rejected_handshake_has_the_right_status() {
     let gateway = Gateway::start(|_| {}).await;
-    let (url, good) = (gateway.url(), gateway.token());
+    let url = gateway.url();
+    let good = gateway.token();
     let expired = gateway.token_for("acme", &[], -10);
     let other = Gateway::start(|_| {}).await.token();
     for (url, token, subprotocol, expected) in [
@@ -242,7 +243,8 @@ async fn each_rejected_handshake_has_the_right_status() {
 #[tokio::test]
 async fn browsers_send_the_token_as_a_subprotocol_and_get_close_reasons() {
     let gateway = Gateway::start(|_| {}).await;
-    let (good, expired) = (gateway.token(), gateway.token_for("acme", &[], -10));
+    let good = gateway.token();
+    let expired = gateway.token_for("acme", &[], -10);
     let bearer = |token: &str| format!("arqonbus.v1, arqonbus.bearer.{token}");
     let mut browser = handshake(&gateway.url(), None, &bearer(&good)).await.unwrap();
     send(&mut browser, 0, Body::Hello(wire::Hello { version: 1, ..Default::default() })).await;
@@ -682,7 +684,8 @@ async fn idle_timeout_proxy(to: std::net::SocketAddr) -> std::net::SocketAddr {
     tokio::spawn(async move {
         let (mut client, _) = listener.accept().await.unwrap();
         let mut server = TcpStream::connect(to).await.unwrap();
-        let (mut from_client, mut from_server) = ([0; 4_096], [0; 4_096]);
+        let mut from_client = [0; 4_096];
+        let mut from_server = [0; 4_096];
         loop {
             let moved = async {
                 tokio::select! {

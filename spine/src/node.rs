@@ -130,12 +130,10 @@ impl Node {
             let [client, peer, control_port, admin_port] =
                 [listeners.client, listeners.peer, listeners.control, listeners.admin]
                     .map(tokio::net::TcpListener::from_std);
-            let (client, peer, control_port, admin_port) = (
-                client.map_err(listen_error)?,
-                peer.map_err(listen_error)?,
-                control_port.map_err(listen_error)?,
-                admin_port.map_err(listen_error)?,
-            );
+            let client = client.map_err(listen_error)?;
+            let peer = peer.map_err(listen_error)?;
+            let control_port = control_port.map_err(listen_error)?;
+            let admin_port = admin_port.map_err(listen_error)?;
 
             let read_ahead = ReadAhead::start(store.has_threads()).map_err(StartError::Thread)?;
             let node = config.node_id();
@@ -196,7 +194,8 @@ impl Node {
             let kafka =
                 kafka.map(|listener| listener.serve(clients.clone(), components.reports.clone(), certificates.clone()));
             let client = client::serve(clients, client, certificates.clone());
-            let (api, identity) = (components.api.clone(), components.identity.clone());
+            let api = components.api.clone();
+            let identity = components.identity.clone();
             let control = control::serve(api, identity, control_port, certificates, stopping.subscribe());
             let mut ports = vec![
                 serve_port(&host, &stopping, "client port", client),
@@ -312,7 +311,8 @@ fn serve_port(
     name: &'static str,
     server: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<()> {
-    let (supervisor, stopping) = (host.supervisor().clone(), stopping.subscribe());
+    let supervisor = host.supervisor().clone();
+    let stopping = stopping.subscribe();
     host.supervisor().spawn(name, async move {
         server.await;
         if !*stopping.borrow() {

@@ -77,7 +77,8 @@ struct Sample {
 /// Bytes written to the device of `dir` so far.
 fn device_written(dir: &Path) -> u64 {
     let device = std::fs::metadata(dir).unwrap().dev();
-    let (major, minor) = (device >> 8 & 0xfff, device & 0xff | device >> 12 & 0xf_ff00);
+    let major = device >> 8 & 0xfff;
+    let minor = device & 0xff | device >> 12 & 0xf_ff00;
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).unwrap();
     stat.split_whitespace().nth(6).unwrap().parse::<u64>().unwrap() * 512
 }
@@ -179,7 +180,8 @@ fn run(dir: &Path, case: &Case, recycles: bool) -> Sample {
     }
     let (begin, [own, device], recycled) = begin.unwrap();
     let elapsed = begin.elapsed();
-    let (own, device) = (own_written() - own, device_written(dir.path()) - device);
+    let own = own_written() - own;
+    let device = device_written(dir.path()) - device;
     let size = (case.size * case.log_count as u64) as f64;
     latencies.sort_by(f64::total_cmp);
     let at = |part: f64| latencies[(latencies.len() as f64 * part) as usize];

@@ -52,7 +52,8 @@ fn cpu() -> Duration {
 
 /// Prints one row: throughput, latencies and CPU cost.
 fn row(name: &str, bytes: usize, begin: (Instant, Duration), mut latencies: Vec<Duration>) {
-    let (time, cpu) = (begin.0.elapsed(), cpu() - begin.1);
+    let time = begin.0.elapsed();
+    let cpu = cpu() - begin.1;
     latencies.sort_unstable();
     let at = |part: f64| latencies.get((latencies.len() as f64 * part) as usize).copied().unwrap_or_default();
     println!(
@@ -72,7 +73,8 @@ fn raw(dir: &Path, group: usize, size: usize, direct: bool) -> io::Result<()> {
     let memory = vec![0x5a_u8; group + 4096];
     let skip = memory.as_ptr().align_offset(4096);
     let bytes = &memory[skip..skip + group];
-    let (begin, mut latencies) = ((Instant::now(), cpu()), Vec::new());
+    let begin = (Instant::now(), cpu());
+    let mut latencies = Vec::new();
     for at in (0..size as u64).step_by(group) {
         let start = Instant::now();
         file.write_all_at(bytes, at)?;
@@ -99,9 +101,11 @@ fn append(log: &Log, name: &str, entry_size: usize, depth: usize, size: usize) -
     let records = Bytes::from(vec![0x5a; entry_size - BATCH_HEADER_SIZE]);
     let (sender, flushed) = sync_channel(depth);
     let mut next = log.last().map_or(0, |last| last.index.0 + 1);
-    let (begin, mut latencies) = ((Instant::now(), cpu()), Vec::new());
+    let begin = (Instant::now(), cpu());
+    let mut latencies = Vec::new();
     let count = size / entry_size;
-    let (mut sent, mut waiting) = (0, std::collections::VecDeque::new());
+    let mut sent = 0;
+    let mut waiting = std::collections::VecDeque::new();
     while latencies.len() < count {
         while sent < count && waiting.len() < depth {
             let sender = sender.clone();
@@ -120,7 +124,8 @@ fn append(log: &Log, name: &str, entry_size: usize, depth: usize, size: usize) -
 /// Each round appends one entry to every log and waits until all are durable.
 fn rounds(logs: &[Log], entry_size: usize, count: usize) -> io::Result<()> {
     let records = Bytes::from(vec![0x5a; entry_size - BATCH_HEADER_SIZE]);
-    let (begin, mut latencies) = ((Instant::now(), cpu()), Vec::new());
+    let begin = (Instant::now(), cpu());
+    let mut latencies = Vec::new();
     for round in 0..count {
         let start = Instant::now();
         let (sender, flushed) = sync_channel(logs.len());
@@ -141,8 +146,10 @@ fn rounds(logs: &[Log], entry_size: usize, count: usize) -> io::Result<()> {
 
 /// Reads everything from the start: most of it was never in the page cache.
 fn read(log: &Log) -> io::Result<()> {
-    let (begin, mut latencies) = ((Instant::now(), cpu()), Vec::new());
-    let (mut from, mut size) = (0, 0);
+    let begin = (Instant::now(), cpu());
+    let mut latencies = Vec::new();
+    let mut from = 0;
+    let mut size = 0;
     loop {
         let start = Instant::now();
         let batches = log.read_data(Offset(from), RaftIndex(u64::MAX), 1 << 20).map_err(io::Error::other)?;

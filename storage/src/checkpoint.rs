@@ -124,7 +124,8 @@ impl Checkpoints {
     /// Removes and returns the checkpoints superseded by newer ones, or by a purge.
     fn take_superseded(&mut self, purged: Option<LogPosition>) -> Vec<(CheckpointKind, LogPosition)> {
         self.saved.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
-        let (mut newest, mut retention) = (0, 0);
+        let mut newest = 0;
+        let mut retention = 0;
         let is_superseded = |(kind, position): &mut (CheckpointKind, LogPosition)| {
             let (count, limit) = match kind {
                 _ if is_purged((*kind, *position), purged) => return true,
@@ -153,7 +154,8 @@ pub(crate) fn write(core: &LogCore, kind: CheckpointKind, position: LogPosition,
     payload.extend_from_slice(&position.index.0.to_le_bytes());
     payload.extend_from_slice(bytes);
     let sealed = seal(BlockType::Checkpoint, &payload);
-    let (disk, name) = (core.engine.disk.as_ref(), file_name(kind, position));
+    let disk = core.engine.disk.as_ref();
+    let name = file_name(kind, position);
     disk::replace(disk, &core.dir, &name, sealed, disk::CHECKPOINT_POINTS)?;
     core.lock().checkpoints.add(kind, position);
     Ok(())

@@ -250,7 +250,8 @@ impl Cursor {
         if actual != (self.index, self.offset, self.chain) || header.term.0 < self.term {
             return None;
         }
-        let (index, offset) = (header.index.0 + 1, header.next_offset().0);
+        let index = header.index.0 + 1;
+        let offset = header.next_offset().0;
         let at = self.at + header.batch_size() as u64;
         Some(Self { at, index, offset, chain: Header::chain_value(bytes), term: header.term.0 })
     }
@@ -529,7 +530,8 @@ impl LogCore {
             if is_purged {
                 return;
             }
-            let (first, last) = (damage.first.0, damage.last.0);
+            let first = damage.first.0;
+            let last = damage.last.0;
             tracing::warn!(
                 group = self.group.0,
                 replica = self.replica.0,

@@ -269,7 +269,8 @@ pub(crate) fn join(dir: &str, name: &str) -> String {
 /// Atomically replaces a small file. Durable on return. `points` names two crash points: after the temporary file is
 /// synced, and after the rename but before the directory is synced.
 pub(crate) fn replace(disk: &dyn Disk, dir: &str, name: &str, bytes: Vec<u8>, points: CrashPoints) -> io::Result<()> {
-    let (path, temporary) = (join(dir, name), join(dir, &format!("{name}.tmp")));
+    let path = join(dir, name);
+    let temporary = join(dir, &format!("{name}.tmp"));
     let file = disk.create(&temporary)?;
     file.write_at(&[Bytes::from(bytes)], 0)?;
     file.sync()?;

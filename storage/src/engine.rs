@@ -169,7 +169,9 @@ impl Engine {
         }
         let now = self.space();
         if now.state != before {
-            let (name, free, reserve) = (self.disk.name(), now.free_size, now.reserve_size);
+            let name = self.disk.name();
+            let free = now.free_size;
+            let reserve = now.reserve_size;
             tracing::warn!("{name} has {free} bytes free and a reserve of {reserve}: space is {:?}", now.state);
         }
     }

@@ -124,8 +124,10 @@ impl LogCore {
                 segment.stale_end.store(start, Relaxed);
             }
             Erasure::Purged(before) => {
-                let (start, mut index) = (segment.erased_end.load(Relaxed), segment.erased_index.load(Relaxed));
-                let (mut walk, mut bodies) = (Walk::new(file.as_ref(), start, segment.header.capacity), Vec::new());
+                let start = segment.erased_end.load(Relaxed);
+                let mut index = segment.erased_index.load(Relaxed);
+                let mut walk = Walk::new(file.as_ref(), start, segment.header.capacity);
+                let mut bodies = Vec::new();
                 segment.intact_index.fetch_max(before, Relaxed);
                 while index < before && walk.at - start < STEP_SIZE {
                     let at = walk.at;
@@ -162,7 +164,9 @@ impl LogCore {
     fn zero(self: &Arc<Self>, segment: &Segment, ranges: &[Range<u64>]) -> io::Result<()> {
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(()) };
         let position = |at: u64| usize::try_from(at - first.start).map_err(io::Error::other);
-        let (file, mut bytes, mut is_changed) = (segment.file()?, vec![0; position(last.end)?], false);
+        let file = segment.file()?;
+        let mut bytes = vec![0; position(last.end)?];
+        let mut is_changed = false;
         if !bytes.is_empty() && file.read_at(&mut bytes, first.start)? < bytes.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

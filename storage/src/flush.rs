@@ -319,7 +319,8 @@ impl LogCore {
         let mut spares = Vec::new();
         let mut removed: Vec<String> = lost.iter().map(|name| disk::join(&self.dir, name)).collect();
         for segment in segments {
-            let (path, header) = (segment.path(), segment.header.clone());
+            let path = segment.path();
+            let header = segment.header.clone();
             removed.push(disk::join(&self.dir, &index::file_name(&header)));
             let reusable =
                 if has_space && header.capacity == capacity { Segment::into_reusable(segment) } else { None };
@@ -379,7 +380,8 @@ impl LogCore {
 
     fn write_vote(&self, vote: Bytes) -> io::Result<()> {
         if !planted::has(Bug::VoteNotSaved) {
-            let (disk, bytes) = (self.engine.disk.as_ref(), encode_vote(Some(&vote)));
+            let disk = self.engine.disk.as_ref();
+            let bytes = encode_vote(Some(&vote));
             disk::replace(disk, &self.dir, VOTE_FILE, bytes, disk::VOTE_POINTS)?;
         }
         self.lock().vote = Some(vote);

@@ -45,7 +45,8 @@ pub(crate) struct IndexPoint {
 impl IndexPoint {
     /// The point for the entry with `header`, at byte `at`.
     pub fn of(at: u64, time_before_ms: u64, header: &Header) -> Self {
-        let (index, offset) = (header.index.0, header.base_offset.0);
+        let index = header.index.0;
+        let offset = header.base_offset.0;
         Self { at, index, offset, time_before_ms, chain: header.chain, term: header.term.0 }
     }
 
@@ -82,7 +83,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<IndexPoint>, DecodeError> {
     let point = |bytes: &[u8; POINT_SIZE]| {
         let (numbers, _) = bytes.as_chunks::<8>();
         let number = |at: usize| u64::from_le_bytes(numbers[at]);
-        let (at, index, offset) = (number(0), number(1), number(2));
+        let at = number(0);
+        let index = number(1);
+        let offset = number(2);
         IndexPoint { at, index, offset, time_before_ms: number(3), chain: number(4), term: number(5) }
     };
     let points: Vec<_> = points.iter().map(point).collect();
@@ -111,7 +114,8 @@ pub(crate) fn save(core: &LogCore, segment: &Arc<Segment>) {
 }
 
 fn write(disk: &dyn Disk, dir: &str, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-    let (path, temporary) = (join(dir, name), join(dir, &format!("{name}.tmp")));
+    let path = join(dir, name);
+    let temporary = join(dir, &format!("{name}.tmp"));
     disk.create(&temporary)?.write_at(&[Bytes::from(bytes)], 0)?;
     planted::crash_point("index-written");
     disk.rename(&temporary, &path)

@@ -151,7 +151,8 @@ fn inspect_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Resul
         sync_failed: false,
         damage: Vec::new(),
     };
-    let (mut generation, mut incarnation) = (0, None);
+    let mut generation = 0;
+    let mut incarnation = None;
     match read_small(disk, &dir, MANIFEST_FILE)
         .and_then(|bytes| Manifest::decode(&bytes).map_err(|error| error.to_string()))
     {

@@ -147,7 +147,8 @@ impl Writer {
     }
 
     fn position(self, position: Option<LogPosition>) -> Self {
-        let (is_present, at) = (u64::from(position.is_some()), position.unwrap_or_default());
+        let is_present = u64::from(position.is_some());
+        let at = position.unwrap_or_default();
         self.number(is_present).number(at.term.0).number(at.index.0)
     }
 }
@@ -178,7 +179,9 @@ impl<'a> Reader<'a> {
     }
 
     fn position(&mut self) -> Result<Option<LogPosition>, DecodeError> {
-        let (is_present, term, index) = (self.number()?, self.count()?, self.count()?);
+        let is_present = self.number()?;
+        let term = self.count()?;
+        let index = self.count()?;
         Ok((is_present != 0).then_some(LogPosition { term: Term(term), index: RaftIndex(index) }))
     }
 
@@ -247,7 +250,8 @@ impl Manifest {
         let purged = reader.position()?;
         let start_chain = reader.number()?;
         let start_offset = Offset(reader.count()?);
-        let (is_present, base) = (reader.number()?, reader.count()?);
+        let is_present = reader.number()?;
+        let base = reader.count()?;
         let tail = (is_present != 0).then_some(RaftIndex(base));
         reader.end()?;
         Ok(Self { group, replica, incarnation, generation, purged, start_chain, start_offset, tail })
@@ -351,7 +355,9 @@ impl Mark {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(BlockType::Mark, unseal(BlockType::Mark, bytes)?);
-        let (sequence, next_index, chain) = (reader.count()?, reader.count()?, reader.number()?);
+        let sequence = reader.count()?;
+        let next_index = reader.count()?;
+        let chain = reader.number()?;
         let sealed_at = Some(reader.number()?).filter(|at| *at != 0);
         // No version writes such a value, and accepting it would make the log's end differ between opens.
         if let Some(value) = sealed_at.filter(|at| *at < SEGMENT_DATA_AT) {

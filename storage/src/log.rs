@@ -291,7 +291,8 @@ impl Log {
     ) -> io::Result<()> {
         let start = position.index.0 + 1;
         let begin = self.core.start_of(state, start).map_err(io::Error::from)?;
-        let (start_chain, start_offset) = (begin.chain, Offset(begin.offset));
+        let start_chain = begin.chain;
+        let start_offset = Offset(begin.offset);
         let removed = state.segments.purge(start);
         state.recent.keep_from(start);
         let lost = state.damage.keep(start, u64::MAX);

@@ -187,8 +187,10 @@ mod tests {
 
     #[test]
     fn unused_files_are_removed_after_a_while() {
-        let (pool, disk) = (FilePool::new(Arc::default(), SIZE), crate::MemoryDisk::new());
-        let (path, before) = (pool.next_path(), Instant::now());
+        let pool = FilePool::new(Arc::default(), SIZE);
+        let disk = crate::MemoryDisk::new();
+        let path = pool.next_path();
+        let before = Instant::now();
         prepare(&disk).unwrap();
         disk.create(&path).unwrap();
         pool.put(path, SIZE, SIZE, named("alpha"));

@@ -40,7 +40,8 @@ enum Step {
 impl Span {
     /// From `from` to the end of `segment`, or to the first cached entry, since cached entries may not be written yet.
     fn of(state: &State, segment: &SegmentState, from: IndexPoint) -> Self {
-        let (mut end, mut next_offset) = (segment.end, segment.next_offset);
+        let mut end = segment.end;
+        let mut next_offset = segment.next_offset;
         if let Some(oldest) = state.recent.front()
             && Arc::ptr_eq(&oldest.segment, &segment.segment)
         {

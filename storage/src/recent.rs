@@ -65,7 +65,8 @@ impl RecentTotal {
 
     /// Whether the caller should trim all logs to a new share. True for only one thread at a time.
     pub fn begin_trim(&self) -> bool {
-        let (kept, at) = (self.kept_size.load(Ordering::Relaxed), self.trim_at.load(Ordering::Relaxed));
+        let kept = self.kept_size.load(Ordering::Relaxed);
+        let at = self.trim_at.load(Ordering::Relaxed);
         let next = kept + self.size_max as u64 / TRIM_DIVISOR;
         self.is_over_limit()
             && kept >= at
@@ -81,7 +82,8 @@ impl RecentTotal {
 /// The largest share such that `sizes`, each capped at it, sum to at most `total`.
 fn share_of(mut sizes: Vec<usize>, total: usize) -> usize {
     sizes.sort_unstable();
-    let (mut left, mut count) = (total, sizes.len());
+    let mut left = total;
+    let mut count = sizes.len();
     for size in sizes {
         let share = left / count;
         if size > share {

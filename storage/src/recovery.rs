@@ -331,7 +331,9 @@ impl Opener<'_> {
 
     /// The segment files.
     fn segments(&self, names: &[String], manifest: &Manifest) -> Result<SegmentFiles, OpenError> {
-        let (mut found, mut lost, mut stale) = (Vec::new(), Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut lost = Vec::new();
+        let mut stale = Vec::new();
         for name in names.iter().filter(|name| name.ends_with(".seg")) {
             let path = join(&self.dir, name);
             let file = self.disk.open(&path).map_err(|error| self.io(&path, error))?;
@@ -397,7 +399,8 @@ impl Opener<'_> {
     /// removed.
     fn assign_lost(&self, lost: Vec<LostSegment>, start: u64, walked: &mut ScanResult) -> Result<(), OpenError> {
         for LostSegment { name, base_index, reason } in lost {
-            let (is_empty, was_purged) = (walked.end.index == start, base_index < start);
+            let is_empty = walked.end.index == start;
+            let was_purged = base_index < start;
             // It may begin with entries that were purged.
             let base_index = base_index.max(start);
             let hole = walked.damaged.iter_mut().find_map(|damage| match &mut damage.hole {

@@ -41,8 +41,12 @@ impl Repair {
     /// Recomputes the replica-specific fields of `batches` and verifies them against the chain.
     fn verify(damage: &Damage, batches: Vec<Batch>) -> io::Result<Self> {
         let reject = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        let (mut index, mut offset, mut chain) = (damage.first, damage.first_offset, damage.chain_before);
-        let (mut headers, mut pieces, mut size) = (Vec::new(), Vec::new(), 0);
+        let mut index = damage.first;
+        let mut offset = damage.first_offset;
+        let mut chain = damage.chain_before;
+        let mut headers = Vec::new();
+        let mut pieces = Vec::new();
+        let mut size = 0;
         for mut batch in batches {
             if batch.header.index != index {
                 return reject(format!("received entry {} instead of entry {index}", batch.header.index));
@@ -77,12 +81,15 @@ impl Repair {
 
     /// Index points for the repaired entries, about `step` bytes apart.
     fn points(&self, mut at: u64, step: u64) -> Vec<IndexPoint> {
-        let (mut points, mut last_at, mut time_before_ms) = (Vec::new(), at, 0);
+        let mut points = Vec::new();
+        let mut last_at = at;
+        let mut time_before_ms = 0;
         for header in &self.headers {
             // Earlier timestamps are unknown until the first batch that has one.
             if at - last_at >= step && time_before_ms > 0 {
                 last_at = at;
-                let (index, offset) = (header.index.0, header.base_offset.0);
+                let index = header.index.0;
+                let offset = header.base_offset.0;
                 points.push(IndexPoint { at, index, offset, time_before_ms, chain: header.chain, term: header.term.0 });
             }
             at += header.batch_size() as u64;
@@ -169,7 +176,8 @@ impl LogCore {
             Hole::Between { lost } => self.repair_between(repair, lost)?,
         }
         metrics::add(&self.engine.metrics.repaired_count, 1);
-        let (first, last) = (repair.damage.first, repair.damage.last);
+        let first = repair.damage.first;
+        let last = repair.damage.last;
         tracing::warn!(group = self.group.0, replica = self.replica.0, "entries {first} to {last} are repaired");
         Ok(())
     }
@@ -265,7 +273,8 @@ impl LogCore {
             sealed_at: None,
             committed: None,
         };
-        let (path, name) = (join(&self.dir, &header.file_name()), header.file_name());
+        let path = join(&self.dir, &header.file_name());
+        let name = header.file_name();
         let file = self.write_atomically(&path, |file| {
             file.write_at(&[Bytes::from(header.encode())], 0)?;
             file.write_at(&[Bytes::from(mark.encode())], MARK_AT[0])?;

@@ -54,7 +54,10 @@ pub(crate) fn resync(file: &dyn File, from: &Cursor, end: u64, anchor: &Anchor) 
         let starts = window[..read].windows(BATCH_HEADER_SIZE).enumerate();
         for (at, bytes) in starts.filter(|(_, bytes)| bytes.starts_with(HEADER_MAGIC)) {
             let Ok(header) = Header::decode(bytes) else { continue };
-            let (index, offset, chain, term) = (header.index.0, header.base_offset.0, header.chain, header.term.0);
+            let index = header.index.0;
+            let offset = header.base_offset.0;
+            let chain = header.chain;
+            let term = header.term.0;
             let candidate = Cursor { at: window_at + at as u64, index, offset, chain, term };
             let is_after = index > from.index && offset >= from.offset && term >= from.term;
             if is_after && index < anchor.index && leads(file, candidate, end, anchor, &mut visited)? {
@@ -114,7 +117,8 @@ mod tests {
 
     /// Headers without records, chained from 0, and the anchor after the last one.
     fn headers(count: u64) -> (Vec<u8>, Anchor) {
-        let (mut bytes, mut chain) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut chain = 0;
         for index in 0..count {
             let mut header = Header::new(BatchKind::Raft);
             (header.index, header.term, header.chain) = (RaftIndex(index), Term(1), chain);

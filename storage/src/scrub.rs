@@ -115,7 +115,8 @@ impl Engine {
 
     /// Checks the start of `range`, and returns the number of bytes read.
     fn scrub(&self, core: &Weak<LogCore>, range: &CheckRange, progress: &mut Progress) -> usize {
-        let (mut checked_size, mut read_size) = (0, 0);
+        let mut checked_size = 0;
+        let mut read_size = 0;
         let mut read_from = None;
         let result = range.segment.file().and_then(|file| {
             let file = read_from.insert(file);
@@ -135,7 +136,9 @@ impl Engine {
                     if let (Some(core), Some(file)) = (core.upgrade(), &read_from) {
                         core.record_damage((&range.segment, file), &damage, resume_point);
                     }
-                    let (index, offset, chain) = (damage.last.0 + 1, damage.next_offset.0, damage.chain_after);
+                    let index = damage.last.0 + 1;
+                    let offset = damage.next_offset.0;
+                    let chain = damage.chain_after;
                     match damage.hole {
                         Hole::Inside { end, .. } => Some(Cursor { at: end, index, offset, chain, term: 0 }),
                         Hole::Between { .. } => None,
@@ -384,7 +387,8 @@ mod tests {
                 let pause = scrubber.step(engine, now);
                 clock.set(clock.get() + pause);
                 assert!(disk.read_size() - step_before <= 3 * STEP_SIZE as u64, "a step is small");
-                let (size, took) = (disk.read_size() - size_before, clock.get() - begin);
+                let size = disk.read_size() - size_before;
+                let took = clock.get() - begin;
                 assert!(size as f64 <= rate as f64 * took.as_secs_f64() + 1.0, "{size} bytes in {took:?}");
                 if scrubber.starts_round {
                     break;

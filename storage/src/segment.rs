@@ -158,7 +158,8 @@ impl Segment {
         let fresh = format!("{}.tmp", self.path());
         let file = disk.create(&fresh)?;
         file.write_at(&[Bytes::from(front)], 0)?;
-        let (blocks, fill_blocks) = (disk.open_blocks(&fresh)?, disk.open_blocks(&fresh)?);
+        let blocks = disk.open_blocks(&fresh)?;
+        let fill_blocks = disk.open_blocks(&fresh)?;
         let end = blocks::round_up(SEGMENT_DATA_AT + fill_size.min(FILL_SIZE_FIRST)).min(self.header.capacity);
         let mut at = SEGMENT_DATA_AT;
         while at < end {
@@ -450,9 +451,13 @@ pub(crate) struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     pub fn new(file: &'a dyn File, at: u64, end: u64) -> Self {
-        let (window, chunk) = (Vec::new(), Bytes::new());
-        let (window_at, chunk_at, chunk_end) = (0, 0, 0);
-        let (window_size, read_size) = (WINDOW_SIZE, 0);
+        let window = Vec::new();
+        let chunk = Bytes::new();
+        let window_at = 0;
+        let chunk_at = 0;
+        let chunk_end = 0;
+        let window_size = WINDOW_SIZE;
+        let read_size = 0;
         Self { file, window, window_at, chunk, chunk_at, chunk_end, window_size, at, end, read_size }
     }
 

@@ -59,8 +59,8 @@ pub struct Space {
 impl Space {
     fn of(disk: DiskSpace, consumed_size: u64, options: &Options) -> Self {
         let share = disk.total_size / 100 * options.reserve_percent_max.min(100);
-        let (free_size, reserve_size) =
-            (disk.free_size.saturating_sub(consumed_size), options.reserve_size_max.min(share));
+        let free_size = disk.free_size.saturating_sub(consumed_size);
+        let reserve_size = options.reserve_size_max.min(share);
         let state = match free_size {
             free if free >= reserve_size => SpaceState::Enough,
             free if free >= reserve_size / HARD_DIVISOR => SpaceState::Low,

@@ -284,7 +284,8 @@ impl Store {
     /// The disk failed.
     pub fn mark_incomplete(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
         let _change = self.begin_change()?;
-        let (disk, dir) = (self.handle.engine.disk.as_ref(), log_dir(group, replica));
+        let disk = self.handle.engine.disk.as_ref();
+        let dir = log_dir(group, replica);
         if let Err(error) = disk.create(&join(&dir, INCOMPLETE_FILE)).and_then(|file| file.sync()) {
             // This needs no space, and a log without its vote is quarantined too.
             disk.remove(&join(&dir, VOTE_FILE)).or(Err(error))?;

@@ -30,7 +30,8 @@ impl Gateway {
     async fn call(&self, action: &str, body: &[u8]) -> io::Result<()> {
         let head =
             format!("POST /{action} HTTP/1.0\r\ngateway: {}\r\ncontent-length: {}\r\n\r\n", self.name, body.len());
-        let (mut device, mut response) = (TcpStream::connect(("127.0.0.1", self.port)).await?, String::new());
+        let mut device = TcpStream::connect(("127.0.0.1", self.port)).await?;
+        let mut response = String::new();
         device.write_all(&[head.as_bytes(), body].concat()).await?;
         device.read_to_string(&mut response).await?;
         match response.split(' ').nth(1) {

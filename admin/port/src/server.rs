@@ -90,7 +90,8 @@ pub async fn serve(
 ) {
     access.warn();
     let port = Arc::new(Port { access, routes: TowerToHyperService::new(routes) });
-    let (mut connections, mut stop) = (Connections::default(), pin!(stop));
+    let mut connections = Connections::default();
+    let mut stop = pin!(stop);
     loop {
         let next = async {
             let accepted = listener.accept().await?;

@@ -19,7 +19,9 @@ const ENTRY_COUNT_MAX: usize = 100_000;
 /// # Errors
 /// A directory or a manifest cannot be read.
 pub fn manifests(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
-    let (mut found, mut seen, mut entry_count) = (Vec::new(), HashSet::new(), 0);
+    let mut found = Vec::new();
+    let mut seen = HashSet::new();
+    let mut entry_count = 0;
     let mut next: Vec<PathBuf> = paths.iter().rev().cloned().collect();
     while let Some(path) = next.pop() {
         let failed = |error| file_failed(&path, &error);
@@ -63,7 +65,9 @@ pub fn is_manifest(path: &Path) -> bool {
 pub fn documents(file: &Source) -> Vec<Source> {
     let text = file.text.replace("\r\n", "\n").replace('\r', "\n");
     let start = |lines_before| Source { name: file.name.clone(), text: String::new(), lines_before };
-    let (mut documents, mut current, mut has_content) = (Vec::new(), start(0), false);
+    let mut documents = Vec::new();
+    let mut current = start(0);
+    let mut has_content = false;
     for (line, index) in text.split_inclusive('\n').zip(0..) {
         // Files that were concatenated keep their byte order marks.
         let line = line.trim_start_matches('\u{feff}');

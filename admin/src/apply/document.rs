@@ -137,7 +137,10 @@ impl<'de> Visitor<'de> for Entries {
         while let Some(key) = map.next_key::<Spanned<String>>()? {
             let name = key.value.clone();
             let is_known = |kind| SECTIONS.iter().any(|section| keys(kind, section).contains(&&*name));
-            let (mut value, mut inner, mut items, mut pairs) = (None, Vec::new(), Vec::new(), BTreeMap::new());
+            let mut value = None;
+            let mut inner = Vec::new();
+            let mut items = Vec::new();
+            let mut pairs = BTreeMap::new();
             let mut schemas = Vec::new();
             if SECTIONS[1..].contains(&&*name) {
                 inner = map.next_value::<Option<Self>>()?.map_or_else(Vec::new, |entries| entries.0);

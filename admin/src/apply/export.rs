@@ -79,7 +79,8 @@ async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result
         |id: &&Id| only.contains(id) || (only.is_empty() || only.contains(&Id::new(id.kind, ""))) && !is_implied(id);
     let mut contents = Contents::new();
     for id in ids.iter().filter(is_selected) {
-        let (name, stem) = (&*id.name, stem(&id.name));
+        let name = &*id.name;
+        let stem = stem(&id.name);
         let manifest = |fields| write::manifest(id.kind, name, &fields);
         let (path, text) = match id.kind {
             Kind::Quota => {

@@ -148,7 +148,8 @@ impl Plan {
             match Self::new(request).await {
                 Ok(fresh) if fresh.steps.iter().all(is_planned) => remaining = fresh.steps.into(),
                 _ => {
-                    let (total, done) = (self.steps.len(), self.steps.len() - remaining.len() - 1);
+                    let total = self.steps.len();
+                    let done = self.steps.len() - remaining.len() - 1;
                     let next = match self.artifacts.contains(&step.id) && failure.code() == "VALIDATION_ERROR" {
                         true => "the artifacts are kept; run apply again once the references are gone",
                         false => "run apply again to continue",
@@ -264,14 +265,16 @@ impl Planner<'_> {
         let mut current = self.tenant.objects.quota.clone().unwrap_or_default();
         let mut unset = Vec::new();
         for kind in QuotaKind::ALL {
-            let (old, new) = (kind.limit_mut(&mut current), kind.limit_mut(&mut wanted));
+            let old = kind.limit_mut(&mut current);
+            let new = kind.limit_mut(&mut wanted);
             if old == new || is_raise != (new.unwrap_or(u64::MAX) > old.unwrap_or(u64::MAX)) {
                 (*old, *new) = (None, None);
             } else if new.is_none() {
                 unset.push(kind.name().to_owned());
             }
         }
-        let (before, after) = (write::quota(&current), write::quota(&wanted));
+        let before = write::quota(&current);
+        let after = write::quota(&wanted);
         let request = wire::SetQuotaRequest { quota: Some(wire::Quota { tenant: String::new(), ..wanted }), unset };
         let before = self.tenant.objects.quota.as_ref().map(|_| before);
         self.push_if_changed(Step::new(Id::new(Kind::Quota, ""), Action::SetQuota(request), before, after))
@@ -279,13 +282,15 @@ impl Planner<'_> {
 
     /// A binding replaces that of the same pattern in one step.
     fn policies(&mut self) -> Result<(), Error> {
-        let (wanted, current) = (&self.files.objects, &self.tenant.objects);
+        let wanted = &self.files.objects;
+        let current = &self.tenant.objects;
         let fields = |policy: &wire::PolicyState| {
             let hash: String = policy.hash.iter().map(|byte| format!("{byte:02x}")).collect();
             write::policy(policy, format!("sha256:{hash}"))
         };
         for (name, policy) in &wanted.policies {
-            let (id, before) = (Id::new(Kind::Policy, name), current.policies.get(name).map(fields));
+            let id = Id::new(Kind::Policy, name);
+            let before = current.policies.get(name).map(fields);
             if before != Some(fields(policy)) {
                 let action = Action::AddPolicy(wire::AddPolicyRequest { policy: Some(policy.clone()) });
                 self.push(Step::new(id, action, before, fields(policy)))?;

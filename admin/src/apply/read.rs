@@ -53,7 +53,8 @@ impl Files {
     }
 
     fn add(&mut self, document: Document, directory: &Path) -> Result<(), Error> {
-        let (objects, mut circuit) = (&mut self.objects, None);
+        let objects = &mut self.objects;
+        let mut circuit = None;
         let name = || document.required(if document.kind == Kind::Schedule { "name" } else { "metadata.name" }, text);
         let mut id = Id { kind: document.kind, name: String::new() };
         if !matches!(id.kind, Kind::Quota | Kind::Circuit) {
@@ -67,7 +68,8 @@ impl Files {
             Kind::Policy => drop(objects.policies.insert(name()?, policy(&document, directory)?)),
             Kind::Operator => drop(objects.operators.insert(name()?, operator(&document)?)),
             Kind::Binding | Kind::ShadowBinding => {
-                let (policy, shadow) = (document.required("policy", text)?, document.optional("shadow", boolean)?);
+                let policy = document.required("policy", text)?;
+                let shadow = document.optional("shadow", boolean)?;
                 let shadow = shadow.unwrap_or(false);
                 let binding = wire::PolicyBinding { pattern: name()?, policy, shadow, ..Default::default() };
                 id = Id::of_binding(&binding);
@@ -242,7 +244,8 @@ fn compaction(document: &Document) -> Result<Option<wire::Compaction>, Error> {
 
 fn policy(document: &Document, directory: &Path) -> Result<wire::PolicyState, Error> {
     let module = |path: &str| {
-        let (path, mut module) = (directory.join(path), Vec::new());
+        let path = directory.join(path);
+        let mut module = Vec::new();
         let size_max = limits::POLICY_MODULE_SIZE_MAX;
         let read = File::open(&path).and_then(|file| file.take(size_max as u64 + 1).read_to_end(&mut module));
         read.map_err(|error| format!("cannot read {}: {error}; the path is relative to this file", path.display()))?;

@@ -155,7 +155,8 @@ pub fn manifest(kind: Kind, name: &str, fields: &Fields) -> String {
 }
 
 fn mapping(fields: &Fields, indent: &str) -> String {
-    let (mut text, mut open) = (String::new(), "");
+    let mut text = String::new();
+    let mut open = "";
     for (path, value) in fields {
         let (section, key) = path.split_once('.').unwrap_or(("", path));
         if section != open && !section.is_empty() {

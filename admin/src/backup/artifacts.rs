@@ -24,7 +24,8 @@ pub(super) fn path(dir: &Path, sha256: &str) -> PathBuf {
 pub(super) fn verify(dir: &Path, sha256: &str) -> Result<(), Error> {
     let path = path(dir, sha256);
     let read = || {
-        let (mut file, mut content) = (BufReader::with_capacity(1 << 20, File::open(&path)?), Context::new(&SHA256));
+        let mut file = BufReader::with_capacity(1 << 20, File::open(&path)?);
+        let mut content = Context::new(&SHA256);
         while let piece @ [_, ..] = file.fill_buf()? {
             content.update(piece);
             let size = piece.len();

@@ -82,7 +82,8 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
 
     // Verify the whole existing backup before changing anything.
     progress(Progress::Verifying { bytes: manifest.bytes() });
-    let (mut damaged, mut missing) = (Vec::new(), 0);
+    let mut damaged = Vec::new();
+    let mut missing = 0;
     for (partition, &(start, end)) in manifest.partitions.iter().zip(&spans) {
         let mut found = block_in_place(|| {
             Verification::verify_partition(dir, partition, |size| progress(Progress::Advanced(size)))
@@ -174,7 +175,8 @@ struct Run<'a> {
 impl Run<'_> {
     /// Replaces a damaged segment with a fresh copy from the topic.
     async fn rewrite_segment(&mut self, damaged: &Damaged) -> Result<(), Error> {
-        let (partition, end) = (damaged.partition, damaged.segment.end_offset);
+        let partition = damaged.partition;
+        let end = damaged.segment.end_offset;
         self.create_partition_dir(partition)?;
         let writer = Writer::create(self.dir, partition, damaged.segment.first_offset)?;
         // Write one file regardless of its size, so that the manifest never has a gap.

@@ -75,7 +75,8 @@ pub(super) fn open(dir: &Path, topic: &wire::TopicDescription, welcome: &wire::W
         let name = &topic.topic;
         return Err(rejected(format!("it holds the backup of a topic {name} that was deleted and re-created since")));
     }
-    let (stored, now) = (manifest.partitions.len(), topic.partitions.len());
+    let stored = manifest.partitions.len();
+    let now = topic.partitions.len();
     if stored > now {
         let problem = format!("the backup has {stored} partitions and {} has {now}", topic.topic);
         return Err(rejected(format!("{problem}, so this is a different topic with the same name")));

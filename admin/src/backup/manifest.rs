@@ -186,7 +186,8 @@ impl Manifest {
             self.cluster.clone_from(&welcome.cluster);
         }
         // A description has neither of these, so a run through a Shield keeps those of earlier runs.
-        let (budget, schedules) = (self.settings.budget, self.settings.schedules.take());
+        let budget = self.settings.budget;
+        let schedules = self.settings.schedules.take();
         self.set_settings(TopicSettings { budget, schedules, ..topic.clone().into() });
         let may_grow_in_use = topic.class == TopicClass::Jobs.name() && topic.format >= Feature::QueueGrowth.format();
         let has_grown =
@@ -343,7 +344,8 @@ impl Manifest {
         for Partition { partition, segments, .. } in &self.partitions {
             let mut end: Option<u64> = None;
             for segment in segments {
-                let (file, first) = (&segment.file, segment.first_offset);
+                let file = &segment.file;
+                let first = segment.first_offset;
                 let name =
                     if self.is_legacy() { legacy::file_name(*partition) } else { segment_file(*partition, first) };
                 if *file != name {

@@ -127,7 +127,8 @@ impl Restore {
         control: &mut Control,
         progress: ProgressFn<'_>,
     ) -> Result<RestoreReport, Error> {
-        let (manifest, name) = (&self.manifest, self.topic.as_str());
+        let manifest = &self.manifest;
+        let name = self.topic.as_str();
         let mut config = topic_config(manifest, name, self.options.replication);
         let class = config.class.clone();
         let keep_key_order = config.keep_key_order;
@@ -142,7 +143,8 @@ impl Restore {
             return Err(Error::failed(problem).at(name));
         }
         self.check_key_order(&target, progress)?;
-        let (mut manifest, mut fired) = (manifest.clone(), BTreeSet::new());
+        let mut manifest = manifest.clone();
+        let mut fired = BTreeSet::new();
         // An exclusive queue has one partition.
         if let Some(saved) = manifest.partitions.first_mut().filter(|_| target.exclusive || config.exclusive) {
             fired = block_in_place(|| fired::may_have_fired(&self.dir, saved))?;
@@ -297,14 +299,17 @@ impl Restore {
 
     /// Checks the references of all jobs before anything is changed. Returns whether any has a large payload.
     async fn check_jobs(&self, references: &mut References<'_>, progress: ProgressFn<'_>) -> Result<bool, Error> {
-        let (mut has_large_payloads, mut count, mut first) = (false, 0, None);
+        let mut has_large_payloads = false;
+        let mut count = 0;
+        let mut first = None;
         let manifest = references.target.manifest;
         for saved in &manifest.partitions {
             for piece in pieces(&self.dir, saved, true, 0) {
                 let (sequence, Piece::Record(job, _)) = piece? else { continue };
                 has_large_payloads |= header(&job, LARGE_PAYLOAD_HEADER).is_some();
                 if let Some(problem) = references.problem(&job).await? {
-                    let (topic, offset) = (&self.manifest.topic, saved.first_offset() + sequence);
+                    let topic = &self.manifest.topic;
+                    let offset = saved.first_offset() + sequence;
                     first.get_or_insert(format!("{topic}/{}/{offset} {problem}", saved.partition));
                     count += 1;
                 }
@@ -405,12 +410,14 @@ fn check_topic(topic: &wire::TopicDescription, manifest: &Manifest) -> Result<()
         let problem = "the backup is of an exclusive queue, but this queue is not exclusive";
         return failed(format!("{problem}; choose another name with --as"));
     }
-    let (actual, wanted) = (topic.partitioner().name(), manifest.settings.config.partitioner().name());
+    let actual = topic.partitioner().name();
+    let wanted = manifest.settings.config.partitioner().name();
     if actual != wanted && manifest.partitions.len() > 1 {
         let problem = format!("the topic exists with the partitioner {actual}, but the backup has {wanted}");
         return failed(format!("{problem}; choose another name with --as"));
     }
-    let (actual, wanted) = (topic.partitions.len(), manifest.partitions.len());
+    let actual = topic.partitions.len();
+    let wanted = manifest.partitions.len();
     if actual < wanted {
         let alter = format!(
             "if it was restored from this backup, add them with `arqon topic alter {name} --partitions {wanted}`"
@@ -532,7 +539,8 @@ mod tests {
         assert_eq!((config.replication, config.results_topic.as_str()), (2, "all.results"));
         assert_eq!((config.retention_ms, config.retention_bytes, config.attempts_max), (1_000, 7, 4));
         assert_eq!(topic_config(&saved, "b.jobs", Some(1)).replication, 1);
-        let (mut events, mut by_name) = (saved.clone(), saved);
+        let mut events = saved.clone();
+        let mut by_name = saved;
         events.settings.config.class = "events".into();
         assert_eq!(topic_config(&events, "b.events", None).results_topic, "", "only a jobs topic has one");
         assert_eq!(["b.jobs", "b.streams"].map(|name| topic_config(&events, name, None).class), ["events", "streams"]);
@@ -543,7 +551,8 @@ mod tests {
     #[test]
     fn only_the_manifest_of_an_exclusive_queue_has_a_field_that_older_versions_reject() {
         let text = |exclusive| {
-            let (topic, partitions) = ("a.jobs".into(), vec![wire::PartitionDescription::default()]);
+            let topic = "a.jobs".into();
+            let partitions = vec![wire::PartitionDescription::default()];
             let topic = wire::TopicDescription { topic, partitions, exclusive, ..Default::default() };
             let manifest = Manifest { finished: true, ..Manifest::new(&topic, &wire::Welcome::default()) };
             manifest.to_json()

@@ -55,9 +55,11 @@ impl<'a> TopicClient<'a> {
 
     /// The offsets from `start` to `end` of cancelled jobs; `None` if the server cannot list them.
     pub(super) async fn cancelled(&self, partition: u32, (start, end): (u64, u64)) -> Result<Option<Vec<u64>>, Error> {
-        let (mut all, mut offset) = (Vec::new(), start);
+        let mut all = Vec::new();
+        let mut offset = start;
         while offset < end {
-            let (topic, topic_id) = (self.topic.topic.clone(), self.topic.topic_id.clone());
+            let topic = self.topic.topic.clone();
+            let topic_id = self.topic.topic_id.clone();
             let recoveries = self.recoveries(partition);
             let request = wire::DescribeJob {
                 topic,
@@ -81,8 +83,10 @@ impl<'a> TopicClient<'a> {
 
     /// Cancels the job at `offset`, unless it has already finished.
     pub(super) async fn cancel(&self, partition: u32, offset: u64, reason: &str) -> Result<(), Error> {
-        let (topic, topic_id) = (self.topic.topic.clone(), self.topic.topic_id.clone());
-        let (reason, recoveries) = (reason.to_owned(), self.recoveries(partition));
+        let topic = self.topic.topic.clone();
+        let topic_id = self.topic.topic_id.clone();
+        let reason = reason.to_owned();
+        let recoveries = self.recoveries(partition);
         let request = wire::CancelJob { topic, partition, offset, reason, topic_id, recoveries };
         self.client.request(Body::CancelJob(request), Vec::new()).await?;
         Ok(())

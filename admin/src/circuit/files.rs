@@ -39,7 +39,8 @@ impl Files {
     pub async fn plans(&self, control: &mut Control) -> Result<Vec<Plan>, Error> {
         let mut plans = Vec::new();
         for (source, circuit) in &self.0 {
-            let (name, edges) = (circuit.name.clone(), circuit.edges.clone());
+            let name = circuit.name.clone();
+            let edges = circuit.edges.clone();
             let request = ApplyCircuitRequest { name, edges, ..Default::default() };
             let plan =
                 Plan::dry_run(control, request, &plans).await.map_err(|status| rejected(source, circuit, status))?;

@@ -199,7 +199,8 @@ fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Erro
         return Err(source.failure(declared.edges_at, "edges: a circuit needs at least one edge"));
     }
     for edge in spec.edges.value {
-        let (edge_at, edge) = (location(&edge), edge.value);
+        let edge_at = location(&edge);
+        let edge = edge.value;
         if let Some((key, _)) = edge.0.iter().find(|(_, value)| value.is_none()) {
             return Err(source.failure(location(key), unknown(&key.value, &edge_keys())));
         }
@@ -322,7 +323,8 @@ fn check_expression(source: &Source, value: &Text, wants: ResultType) -> Result<
 
 fn span(value: &Text) -> Option<std::ops::Range<usize>> {
     let span = value.defined.span();
-    let (start, size) = (span.byte_offset()?, span.byte_len()?);
+    let start = span.byte_offset()?;
+    let size = span.byte_len()?;
     Some(usize::try_from(start).ok()?..usize::try_from(start + size).ok()?)
 }
 

@@ -117,7 +117,8 @@ async fn rig_behind(
     let request = control.request(wire::ListCircuitsRequest {});
     let circuits = control.client().list_circuits(request).await?.into_inner().circuits;
     let edges: Vec<_> = circuits.iter().flat_map(|circuit| &circuit.edges).chain(planned).collect();
-    let (mut next, mut seen) = (vec![edge.to.clone()], BTreeSet::new());
+    let mut next = vec![edge.to.clone()];
+    let mut seen = BTreeSet::new();
     while let Some(name) = next.pop() {
         if name.is_empty() || !seen.insert(name.clone()) {
             continue;

@@ -53,7 +53,8 @@ impl<'a> Children<'a> {
         since_ms: u64,
         progress: ProgressFn<'a>,
     ) -> Self {
-        let (mut cursors, time_ms) = (Vec::new(), since_ms.saturating_sub(CLOCK_SKEW_MS));
+        let mut cursors = Vec::new();
+        let time_ms = since_ms.saturating_sub(CLOCK_SKEW_MS);
         for queue in queues {
             let cursor = |partition| Cursor { topic: queue.topic.clone(), partition, offset: None, time_ms };
             cursors.extend((0..queue.partitions.len() as u32).map(cursor));

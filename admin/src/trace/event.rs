@@ -38,7 +38,9 @@ impl FromStr for EventPosition {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const EXPECTED: &str = "expected TOPIC/PARTITION/OFFSET, such as nvm.results/2/1041";
         let mut parts = text.trim().rsplitn(3, '/');
-        let (offset, partition, topic) = (parts.next(), parts.next(), parts.next());
+        let offset = parts.next();
+        let partition = parts.next();
+        let topic = parts.next();
         let (Some(offset), Some(partition), Some(topic)) = (offset, partition, topic) else { return Err(EXPECTED) };
         let (Ok(offset), Ok(partition)) = (offset.parse(), partition.parse()) else { return Err(EXPECTED) };
         Ok(Self { topic: topic.to_owned(), partition, offset })
@@ -176,7 +178,8 @@ pub(super) async fn from_batch(
     let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(bad)?;
     let Some(wanted) = offset.checked_sub(batch.header.base_offset.0) else { return Ok(None) };
     let stamp = stamps.as_ref().and_then(|stamps| stamps.at(wanted));
-    let (mut found, mut artifact) = (None, None);
+    let mut found = None;
+    let mut artifact = None;
     arqon_proto::records::<DecodeError>(batch, |index, record| {
         if u64::from(index) == wanted {
             let position = EventPosition { topic: topic.to_owned(), partition, offset };
@@ -229,7 +232,8 @@ pub(super) async fn read_cause(client: &Client, effect: &Event) -> Result<Option
 /// The text is not an event position, or the event does not exist.
 pub async fn read_payload(client: &Client, text: &str) -> Result<Vec<u8>, Error> {
     let position: EventPosition = text.parse().map_err(Error::failed)?;
-    let (from, partitions) = (From::Offset(position.offset), Some(vec![position.partition]));
+    let from = From::Offset(position.offset);
+    let partitions = Some(vec![position.partition]);
     let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
     let event = client.consumer(&position.topic, options).await?.next().await?;
     // If the event is no longer retained, the consumer returns a later one.

@@ -71,7 +71,8 @@ async fn caused_by(
 ) -> Result<Option<DeadLetter>, Error> {
     let source = client.describe_topic(&cause.topic).await?;
     let malformed = |error: DecodeError| Error::failed(error).at(format_args!("{topic}/{partition}"));
-    let (mut offset, mut end) = (client.list_offsets(topic, partition, From::Time(since_ms)).await?, u64::MAX);
+    let mut offset = client.list_offsets(topic, partition, From::Time(since_ms)).await?;
+    let mut end = u64::MAX;
     while offset < end {
         let fetch =
             wire::Fetch { topic: topic.into(), partition, offset, jobs: vec![cause.offset], ..Default::default() };

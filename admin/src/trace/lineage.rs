@@ -44,7 +44,8 @@ impl Lineage {
     /// Adds an event that descends from `origin`. Returns its descendants that were seen before it, causes first.
     pub(super) fn add(&mut self, event: EventRef, origin: EventRef) -> Vec<EventRef> {
         self.origins.insert(event, origin);
-        let (mut causes, mut earlier) = (vec![event], Vec::new());
+        let mut causes = vec![event];
+        let mut earlier = Vec::new();
         while let Some(cause) = causes.pop() {
             let pairs = self.recent.range((cause, EventRef { topic: 0, partition: 0, offset: 0 })..);
             for (_, effect) in pairs.take_while(|(other, _)| *other == cause) {
@@ -69,7 +70,9 @@ mod tests {
 
     #[test]
     fn effects_from_nodes_with_slow_clocks_are_found_with_their_cause() {
-        let (result, job, job_result) = (at(0, 7), at(1, 3), at(2, 0));
+        let result = at(0, 7);
+        let job = at(1, 3);
+        let job_result = at(2, 0);
         let mut lineage = Lineage::default();
         lineage.remember(job, job_result, 1_000);
         lineage.remember(result, job, 2_000);

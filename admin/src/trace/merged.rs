@@ -114,7 +114,8 @@ impl<'a> MergedReader<'a> {
     }
 
     async fn seek(&self, cursor: &mut Cursor, since_ms: u64) -> Result<Option<Trimmed>, Unsearched> {
-        let (topic, partition) = (&self.topics[cursor.topic as usize].topic, cursor.partition);
+        let topic = &self.topics[cursor.topic as usize].topic;
+        let partition = cursor.partition;
         let start = self.client.list_offsets(topic, partition, From::Time(since_ms)).await;
         let start = start.map_err(|error| Unsearched::new(topic, partition, &error))?;
         cursor.offset = start;
@@ -126,7 +127,8 @@ impl<'a> MergedReader<'a> {
 
     /// Fetches the next batches, and returns the first retained offset.
     async fn fill(&self, cursor: &mut Cursor) -> Result<u64, Unsearched> {
-        let (topic, partition) = (&self.topics[cursor.topic as usize], cursor.partition);
+        let topic = &self.topics[cursor.topic as usize];
+        let partition = cursor.partition;
         let fetch = wire::Fetch {
             topic: topic.topic.clone(),
             partition,

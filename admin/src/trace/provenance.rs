@@ -160,11 +160,13 @@ impl Search<'_> {
         batch: &Batch,
         may_match: bool,
     ) -> Result<Vec<Found>, Error> {
-        let (header, name) = (&batch.header, &self.topics[topic as usize].topic);
+        let header = &batch.header;
+        let name = &self.topics[topic as usize].topic;
         let malformed = |error: DecodeError| Error::failed(error).at(format_args!("{name}/{partition}"));
         let at = |index: u32| EventRef { topic, partition, offset: header.base_offset.0 + u64::from(index) };
         let stamps = decode_stamps(&batch.stamps, header.record_count).map_err(malformed)?;
-        let (mut origins, mut copies) = (HashMap::new(), Vec::new());
+        let mut origins = HashMap::new();
+        let mut copies = Vec::new();
         for (index, stamp) in (0..).zip(stamps.iter().flat_map(|stamps| stamps.iter())) {
             let Some(cause) = self.cause_of(&stamp) else { continue };
             match self.lineage.origin_of(cause) {

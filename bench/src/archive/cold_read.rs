@@ -55,7 +55,8 @@ pub async fn measure(bench: &Bench) -> Result<Vec<Line>, String> {
     manifest_size(&minio).await?;
     testbed.topics.create(COLD_TOPIC, 1).await?;
     testbed.topics.create(LIVE_TOPIC, 1).await?;
-    let (payloads, size) = (Payloads::new(1, SIZE), bench.args.size * 4);
+    let payloads = Payloads::new(1, SIZE);
+    let size = bench.args.size * 4;
     testbed.publish(COLD_TOPIC, &payloads, size, Duration::MAX).await?;
     testbed.wait_for_uploads(size).await?;
     let count = testbed.wait_for_trim(COLD_TOPIC).await?;
@@ -79,7 +80,8 @@ pub async fn measure(bench: &Bench) -> Result<Vec<Line>, String> {
         () = watch_memory => return Err("a node exited during the cold read".to_owned()),
     };
     let of = |figure: fn(&Round) -> f64| median(&rounds.iter().map(figure).collect::<Vec<_>>());
-    let (cold_mb, share) = (count * SIZE as u64 / 1_000_000, of(|it| it.downloaded_share));
+    let cold_mb = count * SIZE as u64 / 1_000_000;
+    let share = of(|it| it.downloaded_share);
     Ok(vec![
         Line::new(CASE, "raw download", of(|it| it.raw_rate), "MB/s").remark("curl, 8 objects at a time"),
         Line::new(CASE, "consumer", of(|it| it.read_rate), "MB/s")
@@ -104,8 +106,10 @@ async fn run_rounds(
     payloads: &Payloads,
     count: u64,
 ) -> Result<Vec<Round>, String> {
-    let (size, listed) = (count * SIZE as u64, minio.list().await?);
-    let (mut objects, mut raw_size) = (Vec::new(), 0);
+    let size = count * SIZE as u64;
+    let listed = minio.list().await?;
+    let mut objects = Vec::new();
+    let mut raw_size = 0;
     for object in of_largest_partition(&listed, ".log") {
         if raw_size < size {
             objects.push(object);
@@ -122,7 +126,8 @@ async fn run_rounds(
         let read_rate = size as f64 / 1e6 / read(&testbed.client, payloads, count).await?.as_secs_f64();
         let downloaded_share = (downloaded().await? - downloaded_before) / size as f64;
 
-        let (read_size, begin) = (Arc::new(AtomicU64::new(0)), Instant::now());
+        let read_size = Arc::new(AtomicU64::new(0));
+        let begin = Instant::now();
         let reader = CatchUpReader::start(&testbed.cluster, COLD_TOPIC, count, Arc::clone(&read_size))?;
         let busy_p99_ms = live().await?.p99_us / 1e3;
         let busy_read_rate = read_size.load(Ordering::Relaxed) as f64 / 1e6 / begin.elapsed().as_secs_f64();
@@ -134,7 +139,8 @@ async fn run_rounds(
 
 /// Reads and verifies the first `count` events, and returns the time taken.
 async fn read(client: &Client, payloads: &Payloads, count: u64) -> Result<Duration, String> {
-    let (mut received, begin) = (Verifier::new(count), Instant::now());
+    let mut received = Verifier::new(count);
+    let begin = Instant::now();
     let options = ConsumerOptions { from: From::Earliest, stop_at_end: true, ..ConsumerOptions::default() };
     let mut consumer = client.consumer(COLD_TOPIC, options).await.map_err(text)?;
     while received.count() < count {

@@ -26,7 +26,9 @@ pub async fn measure(bench: &Bench) -> Result<Vec<Line>, String> {
     let minio = Minio::start(&bench.args.minio, bench.dir.path()).await?;
     let mut testbed = Testbed::start(bench, 1, &(minio.section() + SHORT_LOCAL_RETENTION)).await?;
     testbed.topics.create(TOPIC, 1).await?;
-    let (payloads, mut size, mut lines) = (Payloads::new(1, SIZE), 0, Vec::new());
+    let payloads = Payloads::new(1, SIZE);
+    let mut size = 0;
+    let mut lines = Vec::new();
     // In steps, so that the node's disk never holds much of it.
     for step in 1..=FACTOR {
         size += testbed.publish(TOPIC, &payloads, bench.args.size, Duration::MAX).await?.messages * SIZE as u64;

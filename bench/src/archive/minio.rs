@@ -39,7 +39,8 @@ impl Minio {
     pub async fn start(binary: &Path, dir: &Path) -> Result<Self, String> {
         let data = tempfile::tempdir_in(dir).map_err(text)?;
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
-        let (secret, log) = (format!("{:032x}", rand::random::<u128>()), data.path().join("minio.log"));
+        let secret = format!("{:032x}", rand::random::<u128>());
+        let log = data.path().join("minio.log");
         let mut command = Command::new(binary);
         command.arg("server").arg(data.path().join("drive")).args(["--address", &address, "--certs-dir"]);
         command.arg(data.path().join("certs")).env_clear().env("HOME", data.path());

@@ -51,7 +51,8 @@ pub async fn measure(bench: &Bench, size: usize) -> Result<Vec<Line>, String> {
             if is_archived {
                 testbed.wait_for_uploads(measured.messages * size as u64).await?;
             }
-            let (count, catch_up_seconds) = (measured.messages as f64, acknowledged_at.elapsed().as_secs_f64());
+            let count = measured.messages as f64;
+            let catch_up_seconds = acknowledged_at.elapsed().as_secs_f64();
             testbed.topics.delete(&topic).await?;
             // Otherwise the next round would pay for the store's dirty pages.
             let dir = std::fs::File::open(&bench.dir).map_err(|error| error.to_string())?;

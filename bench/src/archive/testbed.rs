@@ -54,7 +54,8 @@ impl Testbed {
             let mut file = OpenOptions::new().append(true).open(config).map_err(text)?;
             file.write_all(section.as_bytes()).map_err(text)?;
         }
-        let (servers, token) = (cluster.server().to_owned(), Some(cluster.token().to_owned()));
+        let servers = cluster.server().to_owned();
+        let token = Some(cluster.token().to_owned());
         let topics = Topics { arqon: bench.arqon.clone(), servers, token };
         let mut testbed = Self { client: connect(&cluster).await?, cluster, topics, data };
         testbed.stop().await?;

@@ -166,10 +166,12 @@ impl ArqonBus {
         let reader = connect(self.client_address(), self.cluster.token()).await?;
         let consumer = load::consumer(&reader, EVENTS, Start::Latest, false).await?;
         let reading = tokio::spawn({
-            let (payloads, flow) = (payloads.clone(), flow.clone());
+            let payloads = payloads.clone();
+            let flow = flow.clone();
             async move { load::follow(consumer, &payloads, &flow).await.inspect_err(|_| flow.end_at(0)) }
         });
-        let (client, Pace { window, linger, time }) = (self.client(case.is_websocket), pace);
+        let client = self.client(case.is_websocket);
+        let Pace { window, linger, time } = pace;
         let published = if case.partitions > 1 {
             let load = Load { spread: Partitioning::Keyed, window, linger, time, count_max: COUNT_MAX };
             windowed_in(Some(flow), client, EVENTS, payloads, load).await.and_then(|all| all.require_all_acked())

@@ -57,8 +57,10 @@ pub fn svg(title: &str, groups: &[Group]) -> String {
         for bar in &group.bars {
             let class = if bar.is_arqon { "own" } else { "other" };
             let length = (bar.value / longest * LENGTH).max(1.0);
-            let (label, text) = (escaped(&bar.label), escaped(&bar.text));
-            let (base, behind) = (y + 13.5, LEFT + length + 6.0);
+            let label = escaped(&bar.label);
+            let text = escaped(&bar.text);
+            let base = y + 13.5;
+            let behind = LEFT + length + 6.0;
             let _ = writeln!(
                 out,
                 "<text x=\"{:.0}\" y=\"{base:.1}\" text-anchor=\"end\">{label}</text>\

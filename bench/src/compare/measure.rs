@@ -30,7 +30,8 @@ pub async fn usage(servers: &[u32], client: u32, schedule: Schedule) -> Result<U
         // Reset the peak RSS. Where this is not permitted, the peak includes the warm-up.
         let _ = std::fs::write(format!("/proc/{pid}/clear_refs"), "5");
     }
-    let (server_cpu_s, client_cpu_s) = (cpu::seconds(servers)?, cpu::seconds(&[client])?);
+    let server_cpu_s = cpu::seconds(servers)?;
+    let client_cpu_s = cpu::seconds(&[client])?;
     let written_size = sum(servers, "io", "write_bytes");
     sleep(Duration::from_secs(schedule.seconds)).await;
     Ok(Usage {

@@ -48,9 +48,12 @@ impl Figures {
         let of = |figure: &dyn Fn(&Round) -> f64| median(&rounds.iter().map(figure).collect::<Vec<_>>());
         let per_message = |total: fn(&Round) -> f64| of(&|round| total(round) / round.timeline.messages() as f64);
         let floats = |values: &[u64]| values.iter().map(|value| *value as f64).collect::<Vec<_>>();
-        let (mut seconds, mut rates, mut p50s) = (Vec::new(), Vec::new(), Vec::new());
+        let mut seconds = Vec::new();
+        let mut rates = Vec::new();
+        let mut p50s = Vec::new();
         for Round { timeline, .. } in &rounds {
-            let (counts, mut latencies) = (floats(&timeline.msgs_by_second), floats(&timeline.p50_us_by_second));
+            let counts = floats(&timeline.msgs_by_second);
+            let mut latencies = floats(&timeline.p50_us_by_second);
             let length = counts.len().div_ceil(INTERVAL_COUNT);
             latencies.retain(|p50| *p50 > 0.0);
             rates.extend(counts.chunks(length).map(|part| part.iter().sum::<f64>() / part.len() as f64));

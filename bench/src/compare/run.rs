@@ -52,7 +52,8 @@ pub async fn run(comparison: Comparison) -> Result<String, String> {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(text)?;
 
     let temporary = temporary_directory(args.dir.as_deref())?;
-    let (mut disk, mut report) = (DiskProbe::new(temporary.path())?, Report::new(args, &systems));
+    let mut disk = DiskProbe::new(temporary.path())?;
+    let mut report = Report::new(args, &systems);
     if disk.is_tmpfs() {
         report.warn("the data directory is on tmpfs, so no disk is measured; choose another with --dir".to_owned());
     }
@@ -159,7 +160,9 @@ async fn systems(comparison: &Comparison, args: &RunArgs) -> Result<Vec<System>,
         Comparison::Kafka(peers) => (peers, false, true),
     };
     let syncs: &[Sync] = if peers.fsync { &[Sync::Default, Sync::Always] } else { &[Sync::Default] };
-    let (mut systems, server, libs) = (vec![ours("arqon")], peers.nats_server.clone(), peers.kafka_libs.clone());
+    let mut systems = vec![ours("arqon")];
+    let server = peers.nats_server.clone();
+    let libs = peers.kafka_libs.clone();
     if has_nats {
         let binary = blocking(move || NatsBinary::find(server.as_deref())).await?;
         systems.extend(syncs.iter().map(|sync| System::Nats(binary.clone(), *sync)));

@@ -157,9 +157,11 @@ impl Side {
         } else {
             Payloads::new(seed, case.size)
         });
-        let (dir, retention_size) = (dir.to_owned(), retention_size / u64::from(case.partitions));
+        let dir = dir.to_owned();
+        let retention_size = retention_size / u64::from(case.partitions);
         let prepare_kafka = |kafka: Kafka, sync: Sync| {
-            let (file, mut samples) = (dir.join("payloads"), Vec::new());
+            let file = dir.join("payloads");
+            let mut samples = Vec::new();
             (0..EVENT_COUNT).for_each(|index| payloads.append(index, &mut samples));
             std::fs::write(&file, samples).map_err(text)?;
             kafka.request::<u64>(&format!("payloads {} {}", case.size, file.display()))?;
@@ -237,11 +239,13 @@ impl Side {
     /// # Errors
     /// The load fails, which includes failed verification.
     pub async fn run(&self, case: Case, setting: Setting, schedule: Schedule) -> Result<Timeline, String> {
-        let (flow, payloads) = (Arc::new(Flow::start(schedule, case.lag_max())), self.payloads.clone());
+        let flow = Arc::new(Flow::start(schedule, case.lag_max()));
+        let payloads = self.payloads.clone();
         match (&self.servers, setting) {
             (Servers::ArqonBus(ours), _) => ours.run(case, &payloads, &flow).await.map(|()| flow.timeline()),
             (Servers::Nats(servers, leader), Setting::Nats(method)) => {
-                let (servers, leader) = (servers.clone(), leader.clone());
+                let servers = servers.clone();
+                let leader = leader.clone();
                 blocking(move || run_nats(&servers, &leader, case, method, &payloads, &flow).map(|()| flow.timeline()))
                     .await
             }
@@ -287,7 +291,8 @@ fn run_nats(
     payloads: &Payloads,
     flow: &Arc<Flow>,
 ) -> Result<(), String> {
-    let (window, time) = (case.window as u64, flow.schedule.time());
+    let window = case.window as u64;
+    let time = flow.schedule.time();
     if case.is_queue() {
         return nats::round_trip(
             servers,

@@ -119,7 +119,8 @@ impl Turn {
         cgroups: &[Cgroup],
         finished: &mpsc::Sender<Round>,
     ) -> Result<Vec<Round>, String> {
-        let (args, first) = (&self.args, self.cases[0]);
+        let args = &self.args;
+        let first = self.cases[0];
         let retention_size = if first.is_queue() { QUEUE_RETENTION_SIZE } else { (args.memory_mib << 20) / 2 };
         let side = Side::start(self.system.clone(), first, dir, retention_size, self.args.seed).await?;
         let pids = side.pids();
@@ -127,7 +128,8 @@ impl Turn {
             cgroup.add(*pid)?;
         }
         let is_underfilled = args.quick || !self.fill(&side, first, retention_size).await?;
-        let (mut rounds, mut setting) = (Vec::<Round>::new(), Setting::Sdk);
+        let mut rounds = Vec::<Round>::new();
+        let mut setting = Setting::Sdk;
         for case in &self.cases {
             if !case.is_load() {
                 setting = self.fastest_setting(&side, *case).await?;
@@ -179,7 +181,8 @@ impl Turn {
         };
         // The last setting has the largest batches.
         let setting = *self.system.settings(&filling).last().expect("there is at least one setting");
-        let (begin, mut size) = (Instant::now(), 0);
+        let begin = Instant::now();
+        let mut size = 0;
         while begin.elapsed() < if size < fill_size { FILL_TIME_MAX } else { self.fill_time_min() } {
             size += side.run(filling, setting, STEP).await?.messages() * case.size as u64;
         }

@@ -33,7 +33,8 @@ impl Brokers {
             let [data, config, log] = ["data", "properties", "log"].map(|kind| dir.join(format!("kafka-{id}.{kind}")));
             std::fs::write(&config, config_text(id, &data, *port, controllers)).map_err(failed)?;
             let java = || {
-                let (mut command, output) = (jars.java(), File::create(&log).map_err(failed)?);
+                let mut command = jars.java();
+                let output = File::create(&log).map_err(failed)?;
                 command.stdout(output.try_clone().map_err(failed)?).stderr(output);
                 Ok::<_, String>(command)
             };

@@ -155,7 +155,8 @@ impl Flow {
     }
 
     pub fn timeline(&self) -> Timeline {
-        let (seconds, mut all) = (self.seconds.lock().unwrap_or_else(PoisonError::into_inner), histogram());
+        let seconds = self.seconds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = histogram();
         for second in seconds.iter() {
             all.add(second).expect("the histograms have the same bounds");
         }

@@ -56,13 +56,16 @@ impl Jobs<'_> {
         pace: Pace,
         count_max: u64,
     ) -> Result<Measured, String> {
-        let ((stop, stopped), mut workers) = (watch::channel(()), JoinSet::new());
+        let (stop, stopped) = watch::channel(());
+        let mut workers = JoinSet::new();
         for worker in self.workers {
             workers.spawn(echo(worker, stopped.clone()));
         }
         let options = ProducerOptions { linger: pace.linger, ..ProducerOptions::default() };
         let producer = client.producer(topic, options).await.map_err(text)?;
-        let (mut waiting, mut latencies, mut count) = (FuturesUnordered::new(), Latencies::of(self.flow), 0);
+        let mut waiting = FuturesUnordered::new();
+        let mut latencies = Latencies::of(self.flow);
+        let mut count = 0;
         let begin = Instant::now();
         loop {
             while waiting.len() < pace.window && count < count_max && begin.elapsed() < pace.time {

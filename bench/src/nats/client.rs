@@ -302,7 +302,8 @@ impl Connection {
     pub fn publish_until_stored(&mut self, subject: &str) -> Result<(), String> {
         self.request_count += 1;
         let reply = format!("{}.r{}", self.inbox, self.request_count);
-        let (begin, mut is_stored) = (Instant::now(), false);
+        let begin = Instant::now();
+        let mut is_stored = false;
         while !is_stored {
             if begin.elapsed() > IDLE_TIMEOUT {
                 return Err(format!("NATS: no acknowledgement from {subject}"));

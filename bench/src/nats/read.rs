@@ -145,7 +145,8 @@ pub fn follow(servers: &Servers, transport: Transport, job: &Job<'_>, after: u64
     let (consumer, leader) = create_consumer(&mut servers.connect("", Transport::Tcp)?, job.subject, config)?;
     let mut connection = servers.connect(&leader, transport)?;
     let mut pull = Pull::new(&connection, job.subject, &consumer, job.window);
-    let (mut received, mut progress) = (Verifier::new(COUNT_MAX), Instant::now());
+    let mut received = Verifier::new(COUNT_MAX);
+    let mut progress = Instant::now();
     while !flow.has_ended() {
         pull.top_up(connection.out());
         connection.flush()?;
@@ -192,7 +193,8 @@ pub fn queue(
     let mut latencies = Latencies::new();
     let mut received = Verifier::in_any_order(count);
     let mut acked_at: Vec<Option<Instant>> = vec![None; count as usize];
-    let (mut sent, mut confirmed) = (0u64, 0u64);
+    let mut sent = 0u64;
+    let mut confirmed = 0u64;
     let begin = Instant::now();
     loop {
         let is_over = begin.elapsed() >= time || received.count() >= count;

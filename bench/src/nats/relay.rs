@@ -112,7 +112,8 @@ pub(super) fn copy(
             Ok(())
         })?;
     }
-    let (count, seconds) = (confirmed, begin.elapsed().as_secs_f64());
+    let count = confirmed;
+    let seconds = begin.elapsed().as_secs_f64();
     // The server closes a connection that has not answered its pings.
     let mut control = servers.connect("", Transport::Tcp)?;
     control.api(&format!("CONSUMER.DELETE.{from}.{consumer}"), &serde_json::Value::Null)?;

@@ -62,7 +62,8 @@ fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64, timeout: D
     let mut pull = Pull::new(&connection, results, &consumer, work.window);
     let stored = format!("{}.s", connection.inbox()).into_bytes();
     let mut received = Verifier::in_any_order(COUNT_MAX);
-    let (mut sent_at, mut sent) = (HashMap::new(), 0);
+    let mut sent_at = HashMap::new();
+    let mut sent = 0;
     let begin = Instant::now();
     while received.count() < total.load(Ordering::SeqCst) {
         // The connection's own timeout never passes, because the server reports each pull request that expires.

@@ -50,7 +50,8 @@ fn publish(
     let reply = format!("{}.s", connection.inbox()).into_bytes();
     let due = humantime::format_rfc3339_seconds(due);
     let headers = format!("NATS/1.0\r\nNats-Schedule: @at {due}\r\nNats-Schedule-Target: {name}\r\n\r\n");
-    let (mut sent, mut acknowledged) = (0, 0);
+    let mut sent = 0;
+    let mut acknowledged = 0;
     while acknowledged < count {
         let out = connection.out();
         while sent < count && sent - acknowledged < WINDOW {

@@ -41,7 +41,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Op<'_>, usize)>, String> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else {
         return if bytes.len() > LINE_SIZE_MAX { Err(protocol_error(&bytes[..64])) } else { Ok(None) };
     };
-    let (line, size) = (&bytes[..end], end + 1);
+    let line = &bytes[..end];
+    let size = end + 1;
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let (verb, rest) = match line.iter().position(|byte| *byte == b' ') {
         Some(space) => (&line[..space], &line[space + 1..]),
@@ -336,7 +337,8 @@ mod tests {
         stream.extend_from_slice(&[b'x'; 256]);
         stream.extend_from_slice(&[0x82, 127, 0, 0, 0, 0, 0, 0, 0, 1, b'y']);
         for step in [1, 2, 7, stream.len()] {
-            let (mut decoder, mut out) = (FrameDecoder::default(), Vec::new());
+            let mut decoder = FrameDecoder::default();
+            let mut out = Vec::new();
             for part in stream.chunks(step) {
                 decoder.push(part, &mut out).unwrap();
             }

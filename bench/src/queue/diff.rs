@@ -35,7 +35,8 @@ fn result(job: &Event, mark: &str) -> NewEvent {
 
 impl Bench<'_> {
     pub(super) async fn diff(&mut self) -> Result<(), String> {
-        let (jobs, count) = (self.create_queue(CASE).await?, self.args.count);
+        let jobs = self.create_queue(CASE).await?;
+        let count = self.args.count;
         let payloads = Payloads::new(1, SIZE);
         let time = WORK_TIMEOUT;
         let work = Publish {

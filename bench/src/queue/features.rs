@@ -51,7 +51,10 @@ pub(super) fn no_options(event: NewEvent, _: u64) -> NewEvent {
 
 impl Bench<'_> {
     pub(super) async fn features(&mut self) -> Result<(), String> {
-        let (mut plain, mut some, mut few, mut all) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut some = Vec::new();
+        let mut few = Vec::new();
+        let mut all = Vec::new();
         for round in 0..self.args.rounds {
             let is_even = round % 2 == 0;
             if is_even {
@@ -122,7 +125,8 @@ impl Bench<'_> {
     pub(super) async fn process_jobs(&self, jobs: &str, payloads: &Payloads, count: u64) -> Result<Worker, String> {
         let options = WorkerOptions { group: GROUP.to_owned(), parallelism: WINDOW, ..WorkerOptions::default() };
         let mut worker = self.client.worker(jobs, options).await.map_err(text)?;
-        let (mut received, mut acks) = (Verifier::in_any_order(count), FuturesUnordered::new());
+        let mut received = Verifier::in_any_order(count);
+        let mut acks = FuturesUnordered::new();
         while received.count() < count || !acks.is_empty() {
             tokio::select! {
                 taken = timeout(IDLE_TIMEOUT, worker.next_many(WINDOW)), if received.count() < count => {

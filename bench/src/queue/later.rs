@@ -35,14 +35,19 @@ impl Bench<'_> {
     pub(super) async fn later(&mut self) -> Result<(), String> {
         let count = self.args.count;
         let payloads = Arc::new(Payloads::new(1, SIZE));
-        let (given, dir) = (self.args.nats_server.clone(), self.dir.join("nats"));
+        let given = self.args.nats_server.clone();
+        let dir = self.dir.join("nats");
         let start =
             move || Servers::start(&NatsBinary::find(given.as_deref())?, &dir, NODE_COUNT as usize, Sync::Default);
         let servers = Arc::new(blocking(start).await?);
-        let (mut own, mut others, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
+        let mut ratios = Vec::new();
         for round in 0..self.args.rounds {
             let theirs = || {
-                let (servers, payloads, name) = (servers.clone(), payloads.clone(), format!("later{round}"));
+                let servers = servers.clone();
+                let payloads = payloads.clone();
+                let name = format!("later{round}");
                 blocking(move || run_scheduled(&servers, &name, &payloads, count, WINDOW as u64, due()))
             };
             let (ours, theirs) = match round % 2 {
@@ -65,7 +70,9 @@ impl Bench<'_> {
 
     /// Publishes jobs with the same due time and returns the seconds from then to the last acknowledgement.
     async fn due_at_once(&self, round: u32, payloads: &Payloads) -> Result<f64, String> {
-        let (name, count, due) = (format!("due{round}"), self.args.count, due());
+        let name = format!("due{round}");
+        let count = self.args.count;
+        let due = due();
         let due_ms = due.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().to_string();
         let jobs = self.create_queue(&name).await?;
         let producer = self.client.producer(&jobs, ProducerOptions::default()).await.map_err(text)?;

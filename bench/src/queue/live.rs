@@ -49,13 +49,18 @@ pub async fn live(
     let mut worker = client.worker(topic, options).await.map_err(text)?;
     let begin = Instant::now();
     let publishing = {
-        let (client, topic, payloads, sent) = (client.clone(), topic.to_owned(), payloads.clone(), sent.clone());
+        let client = client.clone();
+        let topic = topic.to_owned();
+        let payloads = payloads.clone();
+        let sent = sent.clone();
         let note = move |index: u64, from: Instant| {
             sent[index as usize].store((from - begin).as_nanos() as u64, Ordering::Release);
         };
         tokio::spawn(async move { steady_from(&client, &topic, &payloads, rate, count, note).await })
     };
-    let (mut received, mut latencies, mut acks) = (Verifier::in_any_order(count), Latencies::new(), JoinSet::new());
+    let mut received = Verifier::in_any_order(count);
+    let mut latencies = Latencies::new();
+    let mut acks = JoinSet::new();
     while received.count() < count {
         let jobs = timeout(IDLE_TIMEOUT, worker.next_many(PARALLELISM)).await;
         let jobs = jobs.map_err(|_| format!("timed out after receiving {} of {count} jobs", received.count()))?;

@@ -45,13 +45,16 @@ impl Bench<'_> {
         let workers = Workers::start((self.cluster.server(), self.cluster.token()), &jobs, "2", Replays::Only, |_| {
             NewEvent::new("done")
         })?;
-        let (mut without, mut with, mut speeds) = (Vec::new(), Vec::new(), Vec::new());
+        let mut without = Vec::new();
+        let mut with = Vec::new();
+        let mut speeds = Vec::new();
         for round in 0..self.args.rounds {
             if round % 2 == 0 {
                 without.push(live(&self.client, &jobs, &payloads, rate, self.args.time).await?);
             }
             self.start_replay(&jobs, &workers).await?;
-            let (begin, done) = (Instant::now(), workers.done());
+            let begin = Instant::now();
+            let done = workers.done();
             with.push(live(&self.client, &jobs, &payloads, rate, self.args.time).await?);
             speeds.push((workers.done() - done) as f64 / begin.elapsed().as_secs_f64());
             self.arqon(&["replay", "cancel", NAME]).await?;
@@ -65,7 +68,8 @@ impl Bench<'_> {
         self.lines.push(Line::new(CASE, "jobs replayed", median(&speeds), "1/s").remark(remark));
         for (name, of) in [("publish", (|one| one.publish) as fn(&Live) -> Measured), ("job", |one| one.job)] {
             let all = |rounds: &[Live]| rounds.iter().map(|one| of(one).p99_us / 1e3).collect::<Vec<_>>();
-            let (without, with) = (all(&without), all(&with));
+            let without = all(&without);
+            let with = all(&with);
             let ratios: Vec<_> = without.iter().zip(&with).map(|(without, with)| with / without).collect();
             self.lines.push(Line::new(CASE, format!("{name} p99 without a replay"), median(&without), "ms"));
             self.lines.push(Line::new(CASE, format!("{name} p99 with a replay"), median(&with), "ms"));

@@ -108,7 +108,9 @@ impl Bench<'_> {
         self.publish_due(jobs, WATCHED_COUNT, |index| Some(due(index))).await?;
         let options = WorkerOptions { group: GROUP.to_owned(), parallelism: WINDOW, ..WorkerOptions::default() };
         let mut worker = self.client.worker(jobs, options).await.map_err(text)?;
-        let (mut latencies, mut count, mut acks) = (Latencies::new(), 0, JoinSet::new());
+        let mut latencies = Latencies::new();
+        let mut count = 0;
+        let mut acks = JoinSet::new();
         while count < WATCHED_COUNT {
             let taken = timeout(IDLE_TIMEOUT, worker.next_many(WINDOW)).await;
             let taken = taken.map_err(|_| format!("timed out after receiving {count} of {WATCHED_COUNT} due jobs"))?;

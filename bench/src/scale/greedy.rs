@@ -237,7 +237,8 @@ fn greedy_clients(work: &mut JoinSet<()>, cluster: &Cluster, kinds: &[Kind], tim
     for server in cluster.server().split(',') {
         for kind in kinds.iter().copied() {
             for number in 0..kind.connection_count() {
-                let (server, token) = (server.to_owned(), cluster.token().to_owned());
+                let server = server.to_owned();
+                let token = cluster.token().to_owned();
                 work.spawn(async move {
                     let until = Instant::now() + time;
                     while Instant::now() < until {

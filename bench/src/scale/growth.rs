@@ -79,7 +79,8 @@ pub async fn measure(bench: &Bench<'_>, partitions: u32) -> Result<Vec<Line>, St
     let client = client(&cluster).await?;
     let payloads = Payloads::new(bench.args.seed, SIZE);
     let leaders = cluster.leaders(TOPIC, 0).await.map_err(text)?;
-    let (mut failed_count, mut first_failure) = (0, None);
+    let mut failed_count = 0;
+    let mut first_failure = None;
     for (name, spread) in [("keyed", Partitioning::Keyed), ("unkeyed", Partitioning::Unkeyed)] {
         let mut tries = Vec::new();
         for window in WINDOWS {

@@ -52,7 +52,10 @@ pub(super) async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
     let payloads = Payloads::new(bench.args.seed, SIZE);
     windowed(&publisher, TOPIC, &payloads, load).await?.require_all_acked()?;
 
-    let (mut alone, mut with_reader, mut read_rates, mut read_cpu) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut with_reader = Vec::new();
+    let mut read_rates = Vec::new();
+    let mut read_cpu = Vec::new();
     for _ in 0..if bench.args.quick { 1 } else { ROUND_COUNT } {
         let time = bench.args.time(5);
         alone.push(steady(&publisher, TOPIC, &payloads, RATE, time).await?);
@@ -70,7 +73,8 @@ pub(super) async fn measure(bench: &Bench<'_>) -> Result<Vec<Line>, String> {
         with_reader.push(measured);
     }
     let of = |rounds: &[Measured], figure: fn(&Measured) -> f64| median(&rounds.iter().map(figure).collect::<Vec<_>>());
-    let (p99_alone, p99_with_reader) = (of(&alone, |one| one.p99_us), of(&with_reader, |one| one.p99_us));
+    let p99_alone = of(&alone, |one| one.p99_us);
+    let p99_with_reader = of(&with_reader, |one| one.p99_us);
     Ok(vec![
         Line::new(CASE, "publish alone, p50", of(&alone, |one| one.p50_us) / 1e3, "ms"),
         Line::new(CASE, "publish alone, p99", p99_alone / 1e3, "ms"),

@@ -53,7 +53,8 @@ pub async fn measure(bench: &Bench<'_>, partitions: u32) -> Result<Vec<Line>, St
     let on_disk = allocated_size(data.path())? as f64 / 1e9;
     let mut lines = vec![Line::new(&case, "log size on disk", on_disk, "GB")];
 
-    let (mut clean, mut killed) = (Times::default(), Times::default());
+    let mut clean = Times::default();
+    let mut killed = Times::default();
     for _ in 0..if bench.args.quick { 1 } else { bench.args.restarts } {
         let pid = cluster.pids().first().copied().ok_or("the node is not running")?;
         clean.stopped.push(terminate(pid).await?.as_secs_f64());

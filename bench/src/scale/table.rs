@@ -37,7 +37,8 @@ pub struct Line {
 
 impl Line {
     pub fn new(case: &str, figure: impl Into<String>, value: f64, unit: &'static str) -> Self {
-        let (case, figure) = (case.to_owned(), figure.into());
+        let case = case.to_owned();
+        let figure = figure.into();
         Self { case, figure, value: Some(value), unit, target: None, met: None, remark: String::new() }
     }
 

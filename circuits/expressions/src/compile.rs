@@ -181,7 +181,8 @@ impl Compiler {
             let reason = format!("{} has no field {:?}", operand.kind.with_article(), select.field);
             return Err(self.source.error_at(from.id, "", reason));
         }
-        let (operand, name) = (Box::new(operand.node), Key::String((*select.field).into()));
+        let operand = Box::new(operand.node);
+        let name = Key::String((*select.field).into());
         Ok(match select.test {
             true => Typed { node: Node::Has(operand, name), kind: Type::Bool },
             false => Typed { node: Node::Select(operand, name), kind: Type::Dyn },
@@ -200,7 +201,8 @@ impl Compiler {
             }
             (operators::CONDITIONAL, [condition, then, otherwise]) => {
                 let condition = self.condition(condition)?;
-                let (then, otherwise) = (self.compile(then)?, self.compile(otherwise)?);
+                let then = self.compile(then)?;
+                let otherwise = self.compile(otherwise)?;
                 let kind = if then.kind == otherwise.kind { then.kind } else { Type::Dyn };
                 Ok(Typed { node: Node::If(Box::new([condition, then.node, otherwise.node])), kind })
             }

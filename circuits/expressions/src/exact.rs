@@ -60,7 +60,8 @@ impl Exact {
         if !one.is_integer || !two.is_integer {
             return Ok(None);
         }
-        let (one, two) = (one.text(), two.text());
+        let one = one.text();
+        let two = two.text();
         meter.read(one.len().min(two.len()))?;
         // JSON allows no leading zeroes, so the longer text has the larger magnitude.
         let magnitude = (one.len(), one).cmp(&(two.len(), two));

@@ -61,7 +61,8 @@ pub(crate) fn mixed_arithmetic(
 ) -> Result<Value, EvalError> {
     let is_large = |value: &Value| matches!(value, Value::Exact(number) if number.is_integer());
     let is_integer = |value: &Value| is_large(value) || matches!(value, Value::Int(_) | Value::Uint(_));
-    let (has_large, are_integers) = (is_large(one) || is_large(two), is_integer(one) && is_integer(two));
+    let has_large = is_large(one) || is_large(two);
+    let are_integers = is_integer(one) && is_integer(two);
     let (Some(one), Some(two)) = (Number::of(one), Number::of(two)) else {
         unreachable!("argument types are checked before the call")
     };

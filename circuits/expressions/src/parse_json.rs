@@ -67,7 +67,8 @@ impl Parser<'_> {
 
     fn string(&mut self) -> Option<Value> {
         let bytes = self.rest.as_bytes();
-        let (mut end, mut has_escapes) = (1, false);
+        let mut end = 1;
+        let mut has_escapes = false;
         loop {
             end += bytes.get(end..)?.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..0x20))?;
             match bytes[end] {

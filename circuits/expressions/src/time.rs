@@ -75,7 +75,8 @@ impl fmt::Display for Duration {
     /// In seconds: `3.5s`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = if self.0 < 0 { "-" } else { "" };
-        let (seconds, fraction) = (self.seconds().unsigned_abs(), (self.0 % SECOND).unsigned_abs());
+        let seconds = self.seconds().unsigned_abs();
+        let fraction = (self.0 % SECOND).unsigned_abs();
         write!(formatter, "{sign}{seconds}")?;
         if fraction > 0 {
             write!(formatter, ".{}", format!("{fraction:09}").trim_end_matches('0'))?;

@@ -258,7 +258,8 @@ impl Value {
             _ => match (Number::of(self), Number::of(other)) {
                 (Some(one), Some(two)) => one.order(two),
                 _ => {
-                    let (one, two) = (self.type_of(), other.type_of());
+                    let one = self.type_of();
+                    let two = other.type_of();
                     return Err(EvalError(format!("cannot compare {one} with {two}")));
                 }
             },

@@ -67,7 +67,8 @@ async fn print_records(args: &AuditArgs) -> Result<(), Failure> {
         all: args.all,
         wait_ms: 0,
     };
-    let (mut seen, mut is_interrupted) = (BTreeSet::new(), false);
+    let mut seen = BTreeSet::new();
+    let mut is_interrupted = false;
     loop {
         let request = control.request(read.clone());
         let page = match control.client().read_audit(request).await {

@@ -132,7 +132,8 @@ async fn open_with_retry<T>(
     args: &ConsumeArgs,
     open: impl AsyncFn(Option<From>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let (mut from, mut reported) = (args.from, None);
+    let mut from = args.from;
+    let mut reported = None;
     loop {
         let opened = open(from).await;
         let missing = opened.as_ref().err().and_then(Failure::missing).filter(|_| args.wait);

@@ -88,7 +88,9 @@ impl Selection {
         mut visit: impl FnMut(DeadLetterEvent) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut letters = DeadLetters::new(client.clone(), listed).with_payload_references();
-        let (mut remaining, mut failed_count, mut first) = (self.limit.unwrap_or(u64::MAX), 0, None);
+        let mut remaining = self.limit.unwrap_or(u64::MAX);
+        let mut failed_count = 0;
+        let mut first = None;
         while remaining > 0
             && let Some(mut dead_letter) = letters.next().await?.map(DeadLetterEvent)
         {

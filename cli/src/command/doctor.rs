@@ -160,7 +160,8 @@ fn sync_latency(folder: &Path) -> Result<Check, Failure> {
     times.sort_unstable();
     let at =
         |percent: usize| times.get((times.len() * percent / 100).min(times.len() - 1)).copied().unwrap_or_default();
-    let (p50, p99) = (at(50), at(99));
+    let p50 = at(50);
+    let p99 = at(99);
     let (verdict, remark) = match p50 {
         time if time > SYNC_P50_FAIL => (Status::Fail, ", too slow for a node"),
         time if time > SYNC_P50_WARN => (Status::Warn, ", slow"),

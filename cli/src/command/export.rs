@@ -103,7 +103,8 @@ pub async fn export(args: ExportArgs) -> Result<(), Failure> {
     }
     written.iter().try_for_each(|path| output::line(format_args!("wrote {path}")))?;
     removed.iter().try_for_each(|path| output::line(format_args!("removed {path}")))?;
-    let (written, removed) = (counted(written.len(), "file"), removed.len());
+    let written = counted(written.len(), "file");
+    let removed = removed.len();
     output::line(format_args!("tenant {tenant}: {written} written, {removed} removed, {unchanged} unchanged"))
 }
 
@@ -114,7 +115,8 @@ fn stale_files(args: &ExportArgs, contents: &Contents) -> Result<BTreeSet<PathBu
     }
     let real = |path: &Path| path.canonicalize().map_err(|error| file_failed(path, &error));
     let exported: BTreeSet<_> = contents.keys().filter_map(|path| path.canonicalize().ok()).collect();
-    let (root, policies) = (real(&args.directory)?, args.directory.join("policies"));
+    let root = real(&args.directory)?;
+    let policies = args.directory.join("policies");
     let mut stale = BTreeSet::new();
     for manifest in manifests(std::slice::from_ref(&args.directory))?.into_iter().filter(|path| is_manifest(path)) {
         let parent = manifest.parent().unwrap_or(&args.directory);

@@ -15,13 +15,15 @@ const GROUPS: &[(&str, &[&str])] = &[
 
 /// Replaces the list of subcommands in the help of `root` with one list per group.
 pub(super) fn grouped(root: Command) -> Command {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         writeln!(template, "\n{header}{heading}:{header:#}").ok();
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().unwrap_or_default();
             writeln!(template, "  {literal}{name:width$}{literal:#}  {about}").ok();
         }
     }

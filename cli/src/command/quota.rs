@@ -139,7 +139,8 @@ async fn show(args: &TenantArgs) -> Result<(), Failure> {
         return output::json(&tenant.document());
     }
     let row = |kind: QuotaKind| {
-        let (used, limit) = (kind.used(&tenant.usage), kind.limit(&tenant.quota));
+        let used = kind.used(&tenant.usage);
+        let limit = kind.limit(&tenant.quota);
         let note = if limit.is_some_and(|limit| used > limit) && !kind.is_rate() { "over the limit" } else { "" };
         let limit = limit.map_or_else(|| "unlimited".to_owned(), |limit| kind.show(limit));
         vec![kind.name().to_owned(), kind.show(used), limit, note.to_owned()]

@@ -76,7 +76,8 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
 }
 
 async fn set_paused(args: NameArgs, paused: bool) -> Result<(), Failure> {
-    let (client, name) = (args.connect.client().await?, &args.name);
+    let client = args.connect.client().await?;
+    let name = &args.name;
     let changed = client.schedule(name).await?.schedule.is_none_or(|before| before.paused != paused);
     let after = if paused { client.pause_schedule(name).await? } else { client.resume_schedule(name).await? };
     match (changed, paused) {

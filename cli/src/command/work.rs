@@ -234,7 +234,8 @@ fn parse_provenance(text: &str) -> Result<String, String> {
 pub async fn work(args: WorkArgs) -> Result<(), Failure> {
     args.check()?;
     let mut signals = ExitSignals::listen().map_err(Failure::failed)?;
-    let (parallelism, drain) = (args.parallelism.into(), args.drain.unwrap_or(args.timeout));
+    let parallelism = args.parallelism.into();
+    let drain = args.drain.unwrap_or(args.timeout);
     let mut run = tokio::select! {
         run = Run::open(args) => run?,
         () = signals.wait() => return Ok(()),
@@ -328,7 +329,8 @@ impl Run {
         let (worker, _hook) = worker(&client, &args, operator.as_ref()).await?;
 
         let partition_count = topic.partitions.len() as u32;
-        let (attempts_max, is_exclusive) = (topic.attempts_max, topic.exclusive);
+        let attempts_max = topic.attempts_max;
+        let is_exclusive = topic.exclusive;
         let has_large_payloads = topic.queue.is_some_and(|queue| queue.large_payloads);
         let payload_size_max = if has_large_payloads { OUTPUT_SIZE_MAX } else { limits::PAYLOAD_SIZE_MAX };
         let settings =
@@ -355,7 +357,8 @@ impl Run {
 
 impl TaskSource<Vec<Outcome>, Failure> for Run {
     async fn next(&mut self, stop: watch::Receiver<Stop>) -> Result<Option<Task<Vec<Outcome>>>, Failure> {
-        let (settings, args) = (self.settings.clone(), &self.settings.args);
+        let settings = self.settings.clone();
+        let args = &self.settings.args;
         let remaining = args.limit.unwrap_or(u64::MAX) - self.ended;
         let Some(worker) = self.worker.as_mut().filter(|_| remaining > 0) else { return Ok(None) };
         // Do not start more jobs than are still needed, so that the limit is exact.

@@ -32,7 +32,8 @@ impl Layout {
         let key_file =
             key_file.map(|file| file.canonicalize().map_err(|error| file_failed(file, &error))).transpose()?;
         for file in self.node_files() {
-            let (known, mut text) = (load(&file)?.archive, read_text(&file)?);
+            let known = load(&file)?.archive;
+            let mut text = read_text(&file)?;
             let url = resolve(&known.clone().unwrap_or_default(), url).map_err(|failure| failure.at("--archive"))?;
             match &known {
                 None => text += &format!("\n[archive]\n{}", line("url", &url)),

@@ -28,7 +28,8 @@ impl Layout {
     pub(super) fn avoid_kafka_conflicts(&mut self) -> Result<(), Failure> {
         let files: Vec<_> = self.node_files().collect();
         for ((index, node), file) in (0..).zip(&mut self.addresses).zip(files) {
-            let (taken, text) = (default_of(index), read_text(&file)?);
+            let taken = default_of(index);
+            let text = read_text(&file)?;
             // Without its client port the node cannot start anyway.
             if node.kafka == taken && text.contains(&taken) && is_in_use(&taken) && !is_in_use(&node.client) {
                 node.kafka = free_address(node)?;

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_repeated_line_is_counted() {
-        let (mut lines, start) = (Lines::default(), Instant::now());
+        let mut lines = Lines::default();
+        let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         assert!(lines.is_new(b"10:00:00Z  WARN refused client=a\n", start));
         assert!(lines.is_new(b"10:00:01Z  WARN refused client=b\n", after(1)));
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_json_line_stays_valid_with_a_count() {
-        let (mut lines, start) = (Lines::default(), Instant::now());
+        let mut lines = Lines::default();
+        let start = Instant::now();
         assert!(lines.is_new(b"{\"timestamp\":\"1\",\"level\":\"WARN\"}\n", start));
         assert!(!lines.is_new(b"{\"timestamp\":\"2\",\"level\":\"WARN\"}\n", start));
         assert_eq!(lines.due(start + PERIOD), b"{\"timestamp\":\"2\",\"level\":\"WARN\",\"repeated\":1}\n");

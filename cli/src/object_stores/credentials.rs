@@ -99,7 +99,8 @@ fn keys_in(get: impl Fn(&str) -> Option<String>) -> Option<Keys> {
 
 /// Reads a file as `aws configure` writes it, or one of environment variables.
 fn parse(text: &str, profile: &str) -> Option<Keys> {
-    let (mut values, mut is_wanted) = (HashMap::new(), true);
+    let mut values = HashMap::new();
+    let mut is_wanted = true;
     for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
         if let Some(section) = line.strip_prefix('[') {
             is_wanted = section.trim_end_matches(']').trim() == profile;

@@ -115,8 +115,10 @@ impl Link {
         headers: HeaderMap,
         body: Bytes,
     ) -> Result<Received, String> {
-        let (mut received, mut size_max) = (Received::default(), 0);
-        let (mut progressed_at, mut delay) = (Instant::now(), RETRY_DELAY_MIN);
+        let mut received = Received::default();
+        let mut size_max = 0;
+        let mut progressed_at = Instant::now();
+        let mut delay = RETRY_DELAY_MIN;
         loop {
             self.pace().await;
             let request = self.client.request(method.clone(), url).headers(headers.clone());
@@ -209,7 +211,9 @@ impl Link {
         mut request: reqwest::RequestBuilder,
         mut body: Bytes,
     ) -> Result<reqwest::Response, Transient> {
-        let (progress, started_at, is_large) = (Arc::new(Notify::new()), Instant::now(), body.len() >= QUEUED_SIZE_MIN);
+        let progress = Arc::new(Notify::new());
+        let started_at = Instant::now();
+        let is_large = body.len() >= QUEUED_SIZE_MIN;
         let limit = if is_large { self.lock().upload_stall_timeout.max(STALL_TIMEOUT) } else { STALL_TIMEOUT };
         if !body.is_empty() {
             let progress = progress.clone();
@@ -259,7 +263,8 @@ impl Received {
 
     /// Fails unless this is the service's final response.
     fn check(&self, method: &Method) -> Result<(), Transient> {
-        let (status, text) = (self.status, String::from_utf8_lossy(&self.body));
+        let status = self.status;
+        let text = String::from_utf8_lossy(&self.body);
         let code = element(&text, "Code");
         let is_throttled = matches!(status.as_u16(), 429 | 503);
         if is_throttled || matches!(status.as_u16(), 408 | 500 | 502 | 504) || code == Some("RequestTimeout") {

@@ -46,7 +46,8 @@ impl Secrets {
     fn rotate(&self, tokens: &str) {
         let issued = rcgen::generate_simple_self_signed([self.host.to_string()]).unwrap();
         let version = tempfile::tempdir_in(&self.folder).unwrap().keep();
-        let (certificate, key) = (issued.cert.pem(), issued.signing_key.serialize_pem());
+        let certificate = issued.cert.pem();
+        let key = issued.signing_key.serialize_pem();
         for (name, text) in [("tls.crt", certificate.as_str()), ("tls.key", &key), ("admin.token", tokens)] {
             fs::write(version.join(name), text).unwrap();
             fs::set_permissions(version.join(name), Permissions::from_mode(0o640)).unwrap();
@@ -77,7 +78,8 @@ impl Secrets {
             .route("/readyz", get(async || (StatusCode::SERVICE_UNAVAILABLE, "payroll.jobs/0 is behind\n")))
             .route("/metrics", get(async || "payroll"));
         let listener = TcpListener::bind((self.host, 0)).await.unwrap();
-        let (address, access) = (listener.local_addr().unwrap(), Access::open(settings).unwrap());
+        let address = listener.local_addr().unwrap();
+        let access = Access::open(settings).unwrap();
         tokio::spawn(arqon_admin_port::serve(listener, access, routes, CONNECTION_COUNT_MAX, std::future::pending()));
         address
     }
@@ -230,7 +232,8 @@ async fn every_role_serves_tls_and_answers_arqon_health() {
 fn check_names_file_key_and_remedy_and_creates_nothing() {
     let secrets = Secrets::new();
     secrets.write_configs();
-    let (node, shield) = ("node --config node.toml --check --node 1", "shield --config shield.toml --check");
+    let node = "node --config node.toml --check --node 1";
+    let shield = "shield --config shield.toml --check";
     for args in [node, shield] {
         let output = run(&mut secrets.arqon(args), b"");
         assert!(output.status.success() && output.stdout.ends_with(b".toml is valid\n"), "{output:?}");

@@ -76,7 +76,8 @@ fn steps(plan: &Value) -> Vec<String> {
 }
 
 fn files(root: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let (mut files, mut next) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut files = BTreeMap::new();
+    let mut next = vec![root.to_owned()];
     while let Some(path) = next.pop() {
         match fs::read_dir(&path) {
             Ok(entries) => next.extend(entries.map(|entry| entry.unwrap().path())),
@@ -343,7 +344,8 @@ const SCHEDULED: &str = r#"
 
 #[test]
 fn an_export_has_queue_settings_and_schedules() {
-    let (site, other) = (Site::start(), Site::start());
+    let site = Site::start();
+    let other = Site::start();
     site.declare(&[("Topic", "a.jobs", SCHEDULED), ("Topic", "a.results", "{local_retention: 1h}")]);
     site.apply("");
     assert!(steps(&site.apply("--prune")).is_empty());

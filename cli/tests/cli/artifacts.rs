@@ -11,7 +11,8 @@ fn a_command_can_download_the_artifact_of_its_job() {
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
     let content: Vec<u8> =
         (0..3_000_000u32).flat_map(|number| (number.wrapping_mul(2_654_435_761) >> 24).to_le_bytes()).collect();
-    let (source, target) = (folder.path().join("source"), folder.path().join("target"));
+    let source = folder.path().join("source");
+    let target = folder.path().join("target");
     fs::write(&source, &content).unwrap();
     let name = succeed(&mut cluster.arqon(&["artifact", "put", "demo.jobs", source.to_str().unwrap()]), b"");
     let piped = succeed(&mut cluster.arqon(&["artifact", "put", "demo.jobs", "-"]), &content);
@@ -52,7 +53,8 @@ fn a_command_with_pass_token_uploads_an_artifact_that_its_result_references() {
     // The token and the server are passed on even if the worker got them from flags.
     let token = folder.path().join("token");
     fs::write(&token, cluster.text("token")).unwrap();
-    let (token, server) = (token.to_str().unwrap(), cluster.text("server"));
+    let token = token.to_str().unwrap();
+    let server = cluster.text("server");
     let work = ["work", "demo.jobs", "--group", "g", "--limit", "1", "--exec", &exec];
     let with = ["--pass-token", "--token-file", token, "--server", &server];
     succeed(&mut arqon(&[&work[..], &with].concat()), b"");

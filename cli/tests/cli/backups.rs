@@ -129,7 +129,8 @@ fn a_restore_reproduces_every_event_at_its_offset() {
     assert_eq!(described["retention_ms"], 9 * 3_600_000);
 
     // Without anything new, nothing changes.
-    let (manifest, files) = (backup.manifest(), backup.files());
+    let manifest = backup.manifest();
+    let files = backup.files();
     let reported = backup.run(&cluster, "a.events");
     assert_eq!((&reported["events"], &reported["segments_written"]), (&451.into(), &0.into()));
     assert_eq!((backup.manifest(), backup.files()), (manifest, files));
@@ -153,7 +154,8 @@ fn an_interrupted_or_damaged_backup_resumes_from_its_intact_segments() {
     (0..5).for_each(|number| publish(&cluster, "a.events", number * 50..number * 50 + 50));
     let before = content(&cluster, "a.events");
     backup.run(&cluster, "a.events");
-    let (segments, files) = (backup.segments(0), backup.files());
+    let segments = backup.segments(0);
+    let files = backup.files();
     let count = segments.len();
     assert!(count >= 3, "{segments:?}");
     let mut offset = 0_u64;
@@ -319,7 +321,8 @@ fn convert_to_legacy(backup: &Backup, old: &Backup, version: u32) {
         let bytes: Vec<u8> = segments.iter().flat_map(|segment| fs::read(backup.path(segment)).unwrap()).collect();
         let sum = |name: &str| segments.iter().map(|segment| segment[name].as_u64().unwrap()).sum::<u64>();
         let of = |segment: Option<&Value>, name: &str| segment.map_or(0, |segment| segment[name].as_u64().unwrap());
-        let (first, end) = (of(segments.first(), "first_offset"), of(segments.last(), "end_offset"));
+        let first = of(segments.first(), "first_offset");
+        let end = of(segments.last(), "end_offset");
         let sha256: String = digest(&SHA256, &bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         let file = format!("partition-{number}.batches");
         fs::write(old.0.join(&file), &bytes).unwrap();
@@ -420,7 +423,8 @@ fn restored_jobs_keep_their_times_and_cancelled_ones_do_not_run() {
     succeed(&mut cluster.arqon(&["work", "b.jobs", "--group", "g", "--until-empty", "--exec", &exec]), b"");
     assert_eq!(fs::read_to_string(ran).unwrap(), "plainoverdue");
     let show = |job: &str| documents(&mut cluster.arqon(&["job", "show", job, "--json"]), b"").remove(0);
-    let (before, after) = (show("a.jobs/0/2"), show("b.jobs/0/2"));
+    let before = show("a.jobs/0/2");
+    let after = show("b.jobs/0/2");
     assert!(before["due_ms"].is_u64(), "{before}");
     assert_eq!((&after["due_ms"], &after["expires_ms"]), (&before["due_ms"], &before["expires_ms"]));
 
@@ -445,7 +449,8 @@ fn stored_backups_of_versions_4_and_5_are_restored() {
     for (version, queue, schedules) in
         [(4, "old", json!([])), (5, "new", json!(["nightly"])), (5, "copy", json!(["nightly.copy.jobs"]))]
     {
-        let (backup, jobs) = (Backup(fixtures.join(format!("topic-backup-v{version}"))), format!("{queue}.jobs"));
+        let backup = Backup(fixtures.join(format!("topic-backup-v{version}")));
+        let jobs = format!("{queue}.jobs");
         assert_eq!(backup.restore(&cluster, &jobs)["paused_schedules"], schedules);
         assert_eq!(work(&cluster, queue, 3), "model\nmember\nmerge\n");
         assert_eq!(backup.restore(&cluster, &jobs)["paused_schedules"], json!([]));
@@ -460,7 +465,8 @@ fn stored_backups_of_versions_4_and_5_are_restored() {
 
 #[test]
 fn large_payloads_large_results_and_artifacts_outlive_their_queue() {
-    let ((cluster, folder), payload) = (queues(), large(r#""n":1"#));
+    let (cluster, folder) = queues();
+    let payload = large(r#""n":1"#);
     let [jobs, results, file] = ["jobs", "results", "file"].map(|name| Backup(folder.path().join(name)));
     fs::write(&file.0, "weights").unwrap();
     let name = succeed(&mut cluster.arqon(&["artifact", "put", "b.jobs", &file.text()]), b"").trim().to_owned();

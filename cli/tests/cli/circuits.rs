@@ -34,7 +34,8 @@ fn the_examples_run_with_their_workers() {
         succeed(&mut cluster.arqon(&["topic", "create", topic]), b"");
     }
     let example = |name: &str| root().join("examples/circuits").join(name).display().to_string();
-    let (assets, audio) = (example("assets.yaml"), example("audio.yaml"));
+    let assets = example("assets.yaml");
+    let audio = example("audio.yaml");
     let apply = ["circuit", "apply", "-f", &assets, "-f", &audio, "--json"];
     let applied = documents(&mut cluster.arqon(&apply), b"");
     assert_eq!(applied.iter().map(|circuit| &circuit["revision"]).collect::<Vec<_>>(), [1, 1]);

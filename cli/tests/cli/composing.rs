@@ -33,7 +33,8 @@ pub async fn worker(client: &Client, topic: &str, parallelism: usize) -> Worker 
 }
 
 async fn outcomes(client: &Client, follow_up: &Event) -> Vec<Option<JobOutcome>> {
-    let (mut outcomes, mut all) = (client.joined_outcomes(follow_up).unwrap(), Vec::new());
+    let mut outcomes = client.joined_outcomes(follow_up).unwrap();
+    let mut all = Vec::new();
     while let Some(joined) = outcomes.next().await.unwrap() {
         all.push(joined.outcome);
     }
@@ -89,7 +90,8 @@ async fn join_of(count: usize) {
     early.ack().await.unwrap();
     drop(early);
 
-    let (mut children, mut left) = (worker(&client, "a.jobs", 10_000).await, count);
+    let mut children = worker(&client, "a.jobs", 10_000).await;
+    let mut left = count;
     while left > 0 {
         // Ending many jobs together keeps the lease requests large.
         let mut jobs = Vec::new();
@@ -128,7 +130,8 @@ async fn a_join_of_100_000_jobs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_payloads_and_results_need_the_queue_to_opt_in() {
     let (cluster, folder) = queues();
-    let (client, payload) = (connect(&cluster).await, "0123456789".repeat(250_000));
+    let client = connect(&cluster).await;
+    let payload = "0123456789".repeat(250_000);
     let producer = client.producer("b.jobs", ProducerOptions::default()).await.unwrap();
     let advice = "arqon queue set b.jobs --large-payloads";
     assert!(producer.submit(NewEvent::new(payload.clone())).await.unwrap_err().to_string().contains(advice));
@@ -198,8 +201,8 @@ fn a_schedule_submits_jobs_until_it_is_paused() {
 async fn a_replayed_job_cannot_write_through_the_rust_sdk() {
     let (cluster, _folder) = queues();
     let client = connect(&cluster).await;
-    let (producer, job) =
-        (client.producer("b.jobs", Default::default()).await.unwrap(), || arqon_sdk::NewEvent::new("{}"));
+    let producer = client.producer("b.jobs", Default::default()).await.unwrap();
+    let job = || arqon_sdk::NewEvent::new("{}");
     let follow_up = arqon_sdk::FollowUp { topic: "b.jobs".into(), ..Default::default() };
     let writes = async {
         [

@@ -14,7 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `arqon token` to write a token that is valid for `ttl` into `file`.
 fn renew(data: &Path, file: &Path, ttl: &str) {
-    let (key, out) = (data.join("token.pem").display().to_string(), file.display().to_string());
+    let key = data.join("token.pem").display().to_string();
+    let out = file.display().to_string();
     let who = ["--tenant", "local", "--subject", "ada", "--role", "admin"];
     let args = [&["token", "--key", &key, "--ttl", ttl, "--out", &out][..], &who].concat();
     assert_eq!(succeed(&mut arqon(&args), b""), "");

@@ -23,7 +23,8 @@ fn pages_cover_all_partitions_through_a_shield() {
     json_of(&cluster, &format!("job cancel a.jobs --id j4 {server}"), "");
     json_of(&cluster, "work a.jobs --group g --limit 9 --exec cat", "");
     for (state, count) in [("done", 10), ("succeeded", 9), ("cancelled", 1), ("open", 0)] {
-        let (mut jobs, mut cursor) = (Vec::new(), Some(String::new()));
+        let mut jobs = Vec::new();
+        let mut cursor = Some(String::new());
         while let Some(flag) = cursor {
             let page = json_of(&cluster, &format!("job list a.jobs --state {state} --limit 3 {server}{flag}"), "");
             jobs.extend(page["jobs"].as_array().unwrap().clone());
@@ -68,7 +69,8 @@ fn failed_and_dead_jobs_are_retried_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_shows_why_it_waits_and_then_its_progress_and_log() {
     let (cluster, _folder) = queues();
-    let (client, shield) = (connect(&cluster).await, cluster.text("shield"));
+    let client = connect(&cluster).await;
+    let shield = cluster.text("shield");
     let show = || json_of(&cluster, &format!("job show a.jobs --id train --server {shield}"), "");
     json_of(&cluster, "publish a.jobs --job-id train --needs cuda --hardware-profile gpu --delay 1ms", "x");
     eventually("it is due", Duration::from_secs(60), || show()["state"] == "waiting");

@@ -39,7 +39,8 @@ fn a_listener_moves_when_another_server_has_taken_the_default_port() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path();
     prepare(1, data);
-    let (file, free) = (data.join("node-1.toml"), section(data, 1).listen);
+    let file = data.join("node-1.toml");
+    let free = section(data, 1).listen;
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(&free, DEFAULT)).unwrap();
     let cluster = Cluster::start(1, data);
     assert_ne!(cluster.text("kafka"), DEFAULT);

@@ -21,7 +21,8 @@ pub fn printed(cluster: &Cluster, args: &str, code: i32) -> String {
 
 #[test]
 fn commands_show_large_jobs_results_and_dead_letters() {
-    let ((cluster, _folder), payload) = (queues(), large(r#""n":1"#));
+    let (cluster, _folder) = queues();
+    let payload = large(r#""n":1"#);
     json_of(&cluster, "queue set a.jobs --large-payloads", "");
     json_of(&cluster, "publish a.jobs", &payload);
     printed(&cluster, "work a.jobs --group g --limit 1 --exec false", 0);
@@ -48,7 +49,8 @@ fn commands_show_large_jobs_results_and_dead_letters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn neither_a_cancelled_call_nor_a_failed_download_skips_an_event() {
-    let ((cluster, _folder), payload) = (queues(), large(r#""error":"too long""#));
+    let (cluster, _folder) = queues();
+    let payload = large(r#""error":"too long""#);
     json_of(&cluster, "queue set b.jobs --large-payloads", "");
     json_of(&cluster, "publish b.jobs", &format!("{payload}\nsmall\n"));
     let client = connect(&cluster).await;

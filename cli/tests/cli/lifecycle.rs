@@ -94,7 +94,9 @@ impl Production {
     fn promote(&self, retired: &str, undo: bool) -> Result<(), tonic::Status> {
         let config = arqon_spine::Config::load(&self.data().join("node-1.toml")).unwrap();
         let endpoint = tonic::transport::Endpoint::new(format!("http://{}", config.listen.control)).unwrap();
-        let (topic, operator_type, version) = ("t.jobs".to_owned(), "t".to_owned(), "1".to_owned());
+        let topic = "t.jobs".to_owned();
+        let operator_type = "t".to_owned();
+        let version = "1".to_owned();
         let promotion = Some(wire::Promotion {
             topic,
             operator_type,
@@ -118,7 +120,8 @@ impl Production {
 #[test]
 fn only_workers_whose_token_names_an_approved_version_get_live_jobs() {
     let bus = Production::start("");
-    let (exact, admin) = (bus.worker_token("execute:t@1"), bus.cluster.text("token"));
+    let exact = bus.worker_token("execute:t@1");
+    let admin = bus.cluster.text("token");
     let exec = "echo $ARQON_JOB_EFFECTS >> effects; cat";
     let registered = bus.work("registered", &exact, "--operator t@1 --replays also --replay-safe", exec);
     let unapproved = [
@@ -293,10 +296,13 @@ fn a_rig_fires_only_while_its_version_is_approved() {
     text(&bus.cluster, "publish t.jobs", &job(1));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = Client::connect(Options::new([bus.cluster.text("server")], token)).await.unwrap();
-        let (operator_id, operator_type, version) = ("rig".to_owned(), "t".to_owned(), "1".to_owned());
+        let operator_id = "rig".to_owned();
+        let operator_type = "t".to_owned();
+        let version = "1".to_owned();
         let registration = wire::OperatorRegistration { operator_id, operator_type, version, ..Default::default() };
         let presence = Presence::start(&client, registration).await.unwrap();
-        let (operator_id, worker) = (Some("rig".to_owned()), presence.instance().to_owned());
+        let operator_id = Some("rig".to_owned());
+        let worker = presence.instance().to_owned();
         let options = WorkerOptions { operator_id, worker, ..Default::default() };
         let mut worker = client.worker("t.jobs", options).await.unwrap();
         let job = worker.next().await.unwrap().unwrap();

@@ -31,7 +31,8 @@ fn check_generated(name: &str, title: &str, source: &str, body: &str) {
 
 /// Pairs each line of `source` with the doc comment above it, joined into one line. Skips attributes.
 fn documented(source: &str) -> Vec<(&str, String)> {
-    let (mut items, mut doc) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut doc = Vec::new();
     for line in source.lines().map(str::trim).filter(|line| !line.starts_with("#[")) {
         match line.strip_prefix("///") {
             Some(text) => doc.push(text.trim()),

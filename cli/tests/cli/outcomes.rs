@@ -39,7 +39,8 @@ fn every_command_reports_the_same_outcome() {
 
     // A stated outcome overrides the payload, also through the Shield.
     text(&cluster, "publish demo.jobs --job-id lint-7", "file\n");
-    let (shield, exec) = (cluster.text("shield"), r#"echo "{\"error\": \"$ARQON_JOB_SUBMITTED_ID\"}""#);
+    let shield = cluster.text("shield");
+    let exec = r#"echo "{\"error\": \"$ARQON_JOB_SUBMITTED_ID\"}""#;
     let work =
         ["work", "demo.jobs", "--group", "g", "--limit", "1", "--trust-exit-code", "--server", &shield, "--exec", exec];
     succeed(&mut cluster.arqon(&work), b"");

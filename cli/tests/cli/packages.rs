@@ -72,7 +72,8 @@ fn secrets_are_private_and_signing_keys_stay_off_the_hosts() {
     let printed =
         succeed(&mut init(folder.path(), "--host Bus1.example --host 192.0.2.2 --host 2001:db8::3 --out a"), b"");
     assert!(printed.contains("ssh bus1.example sudo systemctl enable --now"), "{printed}");
-    let (out, hosts) = (folder.path().join("a"), folder.path().join("a/hosts"));
+    let out = folder.path().join("a");
+    let hosts = folder.path().join("a/hosts");
     let written = files(&out);
     let signing_keys = [&written[&out.join("ca.key.pem")], &written[&out.join("token.pem")]];
     for (path, text) in &written {

@@ -186,7 +186,9 @@ fn non_utf_8_paths_work_and_a_directory_holds_one_cluster_at_a_time() {
     assert!(error.contains("already running"), "{error}");
 
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
-    let (input, position, copy) = (path_of(b"gr\xfc\xdfe"), path_of(b"\xff"), path_of(b"\xfe"));
+    let input = path_of(b"gr\xfc\xdfe");
+    let position = path_of(b"\xff");
+    let copy = path_of(b"\xfe");
     fs::write(&input, "one\ntwo\n").unwrap();
     succeed(cluster.arqon(&["publish", "a.events", "--file"]).arg(&input), b"");
     let consume_new =

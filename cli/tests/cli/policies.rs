@@ -32,7 +32,8 @@ fn an_unusable_module_blocks_every_line() {
 fn a_bound_policy_blocks_events_and_can_be_backtested() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
-    let (small, large) = (&br#"{"bucket":"notes","size":1}"#[..], &br#"{"bucket":"notes","size":99}"#[..]);
+    let small = &br#"{"bucket":"notes","size":1}"#[..];
+    let large = &br#"{"bucket":"notes","size":99}"#[..];
     succeed(&mut cluster.arqon(&["topic", "create", "files"]), b"");
     succeed(&mut cluster.arqon(&["publish", "files"]), &[small, large].join(&b'\n'));
     succeed(&mut cluster.arqon(&["overseer", "add", STORAGE, "--input", "payload"]), b"");

@@ -40,7 +40,8 @@ fn assert_quota(error: &Error, code: ErrorCode, quota: &str) {
 
 /// Writes a circuit that copies `in` to `out`.
 fn circuit(folder: &Path, name: &str) -> String {
-    let (file, spec) = (folder.join(format!("{name}.yaml")), "{edges: [{name: copy, from: in, to: out}]}");
+    let file = folder.join(format!("{name}.yaml"));
+    let spec = "{edges: [{name: copy, from: in, to: out}]}";
     fs::write(&file, format!("apiVersion: arqonbus/v1\nkind: Circuit\nmetadata: {{name: {name}}}\nspec: {spec}\n"))
         .unwrap();
     format!("circuit apply -f {}", file.display())
@@ -196,7 +197,8 @@ async fn a_rate_delays_events_without_failing_or_reordering_them() {
     // Connecting first leaves the client without advice on batch sizes, so that its batches run into refusals.
     let client = Client::connect(options(&cluster, "shield")).await.unwrap();
     text(&cluster, "quota set --publish-events 1000", "");
-    let (producer, started) = (client.producer("e", ProducerOptions::default()).await.unwrap(), Instant::now());
+    let producer = client.producer("e", ProducerOptions::default()).await.unwrap();
+    let started = Instant::now();
     let mut deliveries = Vec::new();
     for number in 0..3_500 {
         deliveries.push(producer.send(NewEvent::new(number.to_string())).await.unwrap());
@@ -234,11 +236,13 @@ async fn connections_and_running_jobs_are_limited_across_nodes() {
     let (sender, mut leased) = mpsc::unbounded_channel::<(&str, Job)>();
     for (group, client) in [("one", &direct), ("two", &shielded)] {
         let options = WorkerOptions { group: group.to_owned(), parallelism: 12, ..Default::default() };
-        let (mut worker, sender) = (client.worker("a.jobs", options).await.unwrap(), sender.clone());
+        let mut worker = client.worker("a.jobs", options).await.unwrap();
+        let sender = sender.clone();
         tokio::spawn(async move { while sender.send((group, worker.next().await.unwrap().unwrap())).is_ok() {} });
     }
     let mut next = async || tokio::time::timeout(TIMEOUT, leased.recv()).await.unwrap().unwrap();
-    let (mut held, mut done) = (next().await, BTreeSet::new());
+    let mut held = next().await;
+    let mut done = BTreeSet::new();
     for _ in 1..12 {
         let second = next().await;
         assert_eq!(used(&cluster, "running_jobs"), 2);

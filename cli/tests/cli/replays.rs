@@ -302,8 +302,8 @@ fn a_replay_is_repeated_from_its_manifest() {
     let again = documents(&mut cluster.arqon(&["replay", "run", &file.display().to_string(), "--json"]), b"").remove(0);
     let name = again["name"].as_str().unwrap();
     wait_done(&cluster, name);
-    let (first, again): (Value, Value) =
-        (serde_json::from_str(&manifest("first")).unwrap(), serde_json::from_str(&manifest(name)).unwrap());
+    let first: Value = serde_json::from_str(&manifest("first")).unwrap();
+    let again: Value = serde_json::from_str(&manifest(name)).unwrap();
     assert_eq!((&first["inputs"], &first["outputs"]), (&again["inputs"], &again["outputs"]));
     assert_ne!(first["replay"], again["replay"]);
     let live = documents(

@@ -241,7 +241,8 @@ fn commands_explain_a_job_whose_effect_is_unknown() {
             stage: "production".into(),
             ..Default::default()
         };
-        let (client, options) = (Client::connect(options).await.unwrap(), RunOptions::new("a.jobs", "g"));
+        let client = Client::connect(options).await.unwrap();
+        let options = RunOptions::new("a.jobs", "g");
         run_rig(&client, registration, options, Unplugged, std::future::pending()).await.unwrap();
     });
     let error = fail(&mut cluster.arqon(&["publish", "a.jobs", "--wait", "--timeout", "60s"]), b"{}\n", 1);

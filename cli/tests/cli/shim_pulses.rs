@@ -31,7 +31,8 @@ impl Pump {
     }
 
     fn shim(&self, keys: &str) -> Command {
-        let (server, address) = (self.cluster.text("server"), self.listener.local_addr().unwrap());
+        let server = self.cluster.text("server");
+        let address = self.listener.local_addr().unwrap();
         let config = format!(
             "servers = ['{server}']\noperator_id = 'pump'\noperator_type = 'pump'\nversion = '1'\n\
              jobs_topic = 'pump.jobs'\nurl = 'http://{address}/dose'\n{keys}"

@@ -122,7 +122,8 @@ fn the_log_can_be_read_without_its_node() {
         others.iter().any(|line| line["group"] == 0 && line["text"].to_string().contains("a.events")),
         "{others:?}"
     );
-    let (group, last) = (events[0]["group"].to_string(), events.last().unwrap()["offset"].as_u64().unwrap());
+    let group = events[0]["group"].to_string();
+    let last = events.last().unwrap()["offset"].as_u64().unwrap();
     let args = ["log", "dump", &data, "--group", &group, "--from", "100", "--limit", "2"];
     let lines = succeed(&mut arqon(&args), b"");
     assert_eq!(lines.lines().count(), 2);
@@ -147,7 +148,8 @@ fn the_log_can_be_read_without_its_node() {
         args.extend(&command[1..]);
         let output = arqon(&args).output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{command:?}");
-        let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8_lossy(&output.stdout);
+        let error = String::from_utf8_lossy(&output.stderr);
         assert!(error.contains("found 1 corruption"), "{command:?}: {error}");
         assert!(text.contains(&relative_path) && text.contains("byte"), "{command:?} names file and byte: {text}");
     }

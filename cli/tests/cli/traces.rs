@@ -46,10 +46,12 @@ fn hex(bytes: &[u8]) -> String {
 /// Answers each request with `status`, and passes on its head and body.
 fn collector(status: &'static str) -> (String, mpsc::Receiver<(String, Vec<u8>)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (endpoint, (sender, requests)) = (format!("http://{}", listener.local_addr().unwrap()), mpsc::channel());
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, requests) = mpsc::channel();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, mut head) = (BufReader::new(stream.unwrap()), String::new());
+            let mut stream = BufReader::new(stream.unwrap());
+            let mut head = String::new();
             while stream.read_line(&mut head).unwrap() > 2 {}
             let size = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
             let mut body = vec![0; size.parse().unwrap()];
@@ -79,7 +81,8 @@ fn client(node: &Value, data: &Path, args: &str) -> Command {
 #[test]
 fn a_job_with_a_retry_continues_the_trace_of_its_publisher() {
     let folder = tempfile::tempdir().unwrap();
-    let (data, (endpoint, requests)) = (folder.path().join("bus"), collector("200 OK"));
+    let data = folder.path().join("bus");
+    let (endpoint, requests) = collector("200 OK");
     let file = configure(&data, &format!("endpoint = \"{endpoint}\"\nsample_ratio = 0\nheaders_file = \"headers\""));
     fs::write(data.join("headers"), "x-api-key=hunter2\n").unwrap();
     let error = fail(arqon(&["node", "--check", "--config"]).arg(&file), b"", 1);
@@ -127,7 +130,8 @@ fn a_job_with_a_retry_continues_the_trace_of_its_publisher() {
 #[test]
 fn spans_that_the_collector_rejects_are_counted_with_one_warning() {
     let folder = tempfile::tempdir().unwrap();
-    let (data, (endpoint, _requests)) = (folder.path().join("bus"), collector("401 Unauthorized"));
+    let data = folder.path().join("bus");
+    let (endpoint, _requests) = collector("401 Unauthorized");
     let file = configure(&data, &format!("endpoint = \"{endpoint}\""));
     let log = folder.path().join("log");
     let stderr = Stdio::from(fs::File::create(&log).unwrap());
@@ -136,8 +140,8 @@ fn spans_that_the_collector_rejects_are_counted_with_one_warning() {
     for count in [2, 4] {
         succeed(&mut client(&node, &data, "publish a.events"), b"a\nb\n");
         eventually("the spans are counted", TIMEOUT, || {
-            let (mut stream, mut metrics) =
-                (TcpStream::connect(node["admin"].as_str().unwrap()).unwrap(), String::new());
+            let mut stream = TcpStream::connect(node["admin"].as_str().unwrap()).unwrap();
+            let mut metrics = String::new();
             stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").unwrap();
             stream.read_to_string(&mut metrics).unwrap();
             metrics.contains(&format!("\narqon_trace_spans_dropped_total {count}\n"))

@@ -71,7 +71,8 @@ fn a_running_job_shows_its_progress_log_and_operator() {
     assert_eq!((&progress["done"], &progress["total"]), (&json!(1), &json!(4)));
     let operator = || queue.json("operator list").remove(0)["operators"][0].take();
     eventually("a heartbeat counts the job", TIMEOUT, || operator()["running_jobs"] == 1);
-    let (operator, host) = (operator(), fs::read_to_string("/proc/sys/kernel/hostname").unwrap());
+    let operator = operator();
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
     assert_eq!((&operator["host"], &operator["hardware_profile"]), (&json!(host.trim()), &json!("gpu")));
     assert!(fs::read_to_string(format!("/proc/{}/cmdline", operator["pid"])).unwrap().contains("demo@1"));
     assert!(queue.text("operator list", "").contains(&format!(" {} ", operator["pid"])));

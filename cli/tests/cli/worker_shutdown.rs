@@ -187,7 +187,8 @@ fn background_processes_do_not_delay_a_job_and_attempts_never_overlap() {
 
     publish(&cluster, "slow.jobs", &["--attempts-max", "2"]);
     let [runs, beside] = ["runs", "beside"].map(|name| folder.path().join(name));
-    let (runs, beside_file) = (runs.display(), beside.display());
+    let runs = runs.display();
+    let beside_file = beside.display();
     // The shell exits immediately, and its child a little later.
     let child = format!("trap 'sleep 0.2; rm {runs}; exit' TERM; while :; do sleep 0.02; done");
     let exec = format!("[ -e {runs} ] && touch {beside_file}; touch {runs}; ({child}) & wait");

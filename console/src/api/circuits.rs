@@ -16,7 +16,8 @@ const CONCURRENCY: usize = 32;
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
     let listed = control!(call, list_circuits, wire::ListCircuitsRequest {}).await?.circuits;
     let described = Vec::from_iter(listed.into_iter().map(|circuit| describe(&call, circuit.name).boxed()));
-    let (mut described, mut circuits) = (stream::iter(described).buffered(CONCURRENCY), Vec::new());
+    let mut described = stream::iter(described).buffered(CONCURRENCY);
+    let mut circuits = Vec::new();
     while let Some(status) = described.next().await {
         match status {
             // It was deleted after the listing.
@@ -32,11 +33,13 @@ async fn describe(call: &Call, name: String) -> Result<wire::CircuitStatus, Erro
 }
 
 pub(super) async fn change(call: Call) -> Result<Value, Error> {
-    let (name, edge) = (call.text("name"), call.text("edge"));
+    let name = call.text("name");
+    let edge = call.text("edge");
     let changed = match super::action(&call, &[("pause", true), ("resume", false)])? {
         true => control!(call, pause_circuit, wire::PauseCircuitRequest { name, edge }).await?,
         false => {
-            let (mut control, progress) = (call.control.clone(), call.progress());
+            let mut control = call.control.clone();
+            let progress = call.progress();
             let refire = Refire { is_allowed: false, progress: &progress };
             refire.check_resume(&mut control, &name, &edge, wire::EdgeStart::Cursor).await?;
             control!(call, resume_circuit, wire::ResumeCircuitRequest { name, edge, ..Default::default() }).await?

@@ -37,7 +37,8 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
         }
     }
     let mut letters = DeadLetters::new(call.client().clone(), listed).with_payload_references();
-    let (mut rows, mut cursor) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut cursor = None;
     while let Some(letter) = letters.next().await? {
         if rows.len() == PAGE_COUNT {
             cursor = Some(format!("{}/{}", letter.partition, letter.offset));
@@ -58,7 +59,9 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
 
 /// The ranges of open dead letters before `end`.
 fn open_ranges(letters: &wire::DeadLetters, end: u64) -> Vec<Range<u64>> {
-    let (mut start, end, mut open) = (letters.log_start, end.min(letters.end), Vec::new());
+    let mut start = letters.log_start;
+    let end = end.min(letters.end);
+    let mut open = Vec::new();
     for handled in &letters.handled {
         open.push(start..handled.first.min(end));
         start = start.max(handled.first + u64::from(handled.count));
@@ -73,8 +76,8 @@ async fn check_fired(
     listed: wire::ListDeadLettersResponse,
     selected: &BTreeMap<u32, Vec<Range<u64>>>,
 ) -> Result<(), Error> {
-    let (mut letters, mut causes) =
-        (DeadLetters::new(call.client().clone(), listed).with_payload_references(), Vec::new());
+    let mut letters = DeadLetters::new(call.client().clone(), listed).with_payload_references();
+    let mut causes = Vec::new();
     while let Some(letter) = letters.next().await? {
         if selected.get(&letter.partition).into_iter().flatten().any(|range| range.contains(&letter.offset)) {
             causes.push(letter.cause);
@@ -92,7 +95,8 @@ async fn check_fired(
 }
 
 pub(super) async fn change(call: Call) -> Result<Value, Error> {
-    let (topic, retry) = (call.required("topic")?, super::action(&call, &[("retry", true), ("drop", false)])?);
+    let topic = call.required("topic")?;
+    let retry = super::action(&call, &[("retry", true), ("drop", false)])?;
     call.require(Need::Topic(Verb::Admin, topic)).await?;
     if call.get("positions").is_some() == call.get("until").is_some() {
         return Err(Error::invalid("positions", "give either positions, or the `until` of a listing to select all"));

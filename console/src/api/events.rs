@@ -31,7 +31,9 @@ pub(super) async fn consumer(
     offset: u64,
     bytes_max: u32,
 ) -> Result<Consumer, Error> {
-    let (from, partitions, wait) = (From::Offset(offset), Some(vec![partition]), Duration::ZERO);
+    let from = From::Offset(offset);
+    let partitions = Some(vec![partition]);
+    let wait = Duration::ZERO;
     let options = ConsumerOptions { from, partitions, stop_at_end: true, bytes_max, wait, ..Default::default() };
     Ok(call.client().consumer(topic, options).await?.with_payload_references())
 }

@@ -39,7 +39,8 @@ pub(super) fn named(call: &Call) -> Result<JobHandle, Error> {
 
 pub(super) async fn submit(mut call: Call) -> Result<Reply, Error> {
     let job = events::take_event(&mut call)?;
-    let (wait, topic) = (wait_time(&call)?, call.required("topic")?);
+    let wait = wait_time(&call)?;
+    let topic = call.required("topic")?;
     if !call.connection.producer(topic).await?.takes_jobs() {
         // The topic may be re-created as a queue.
         call.connection.forget_producer(topic);
@@ -124,7 +125,8 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         let read = result(call, &position, &topic.results_topic, since_ms, &|_| true).await;
         found = call.warnings.ok("the job's result", read).flatten();
     }
-    let (mut retried, mut run_us) = (description.latest_run.map(|offset| at_offset(&position, offset)), None);
+    let mut retried = description.latest_run.map(|offset| at_offset(&position, offset));
+    let mut run_us = None;
     if let Some(result) = &mut found {
         events::load_payload(call, result).await;
         run_us = call.warnings.ok("its run time", run_us_of(call, result).await).flatten();
@@ -167,7 +169,9 @@ fn at_offset(job: &EventPosition, offset: u64) -> EventPosition {
 
 /// How long the worker ran the job. Only the stored batch has that, not the event.
 async fn run_us_of(call: &Call, result: &Event) -> Result<Option<u64>, Error> {
-    let (topic, partition, offset) = (result.topic.to_string(), result.partition, result.offset);
+    let topic = result.topic.to_string();
+    let partition = result.partition;
+    let offset = result.offset;
     let fetch = wire::Fetch { topic, partition, offset, bytes_max: 1, ..Default::default() };
     Ok(call.client().fetch_raw(fetch).await?.batches.first().and_then(|batch| {
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok()??;
@@ -205,7 +209,8 @@ fn before(time_ms: u64) -> std::time::SystemTime {
 
 pub(super) async fn log(call: Call) -> Result<Value, Error> {
     let EventPosition { topic, partition, offset } = call.position()?;
-    let (cursor, replay_id) = (call.number("cursor", 0..=u64::MAX)?.unwrap_or(0), call.text("replay"));
+    let cursor = call.number("cursor", 0..=u64::MAX)?.unwrap_or(0);
+    let replay_id = call.text("replay");
     let request = wire::ReadJobLog { topic, partition, offset, cursor, replay_id, wait_ms: 0 };
     match call.client().request(Body::ReadJobLog(request), Vec::new()).await? {
         (Body::JobLog(page), _) => Ok(to_json(&page)),
@@ -221,7 +226,8 @@ pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
 }
 
 pub(super) async fn retry(call: Call) -> Result<Value, Error> {
-    let (client, topic) = (call.client(), call.required("topic")?);
+    let client = call.client();
+    let topic = call.required("topic")?;
     call.require(Need::Topic(Verb::Publish, topic)).await?;
     let job = named(&call)?;
     let description = job.describe().await?;

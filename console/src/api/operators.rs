@@ -15,7 +15,8 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
 }
 
 pub(super) async fn versions(call: Call) -> Result<Value, Error> {
-    let ((since_ms, _), mut control) = (window_ms(&call)?, call.control.clone());
+    let (since_ms, _) = window_ms(&call)?;
+    let mut control = call.control.clone();
     let found = lifecycle::describe(call.client(), &mut control, "", None, since_ms, &call.progress()).await?;
     let versions = Vec::from_iter(found.versions.iter().map(version));
     Ok(json!({ "versions": versions, "require_approval": found.require_approval }))
@@ -38,7 +39,9 @@ fn version(report: &VersionReport) -> Value {
 }
 
 pub(super) async fn stop(call: Call) -> Result<Value, Error> {
-    let (operator_type, now, reason) = (call.required("type")?, call.flag("now")?, call.text("reason"));
+    let operator_type = call.required("type")?;
+    let now = call.flag("now")?;
+    let reason = call.text("reason");
     Ok(to_json(&call.client().stop_operator(operator_type, now, &reason).await?))
 }
 

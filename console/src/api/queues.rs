@@ -34,7 +34,8 @@ pub(super) async fn change_budget(call: Call) -> Result<Value, Error> {
 
 pub(super) async fn acknowledge(call: Call) -> Result<Value, Error> {
     let through = call.number("through", 1..=u64::MAX)?.ok_or_else(|| Error::invalid("through", "is required"))?;
-    let (topic, reason) = (call.required("topic")?, call.required("reason")?);
+    let topic = call.required("topic")?;
+    let reason = call.required("reason")?;
     Ok(to_json(&call.client().acknowledge_pulses(topic, through, reason).await?))
 }
 
@@ -43,7 +44,8 @@ pub(super) async fn schedules(call: Call) -> Result<Value, Error> {
 }
 
 pub(super) async fn change_schedule(call: Call) -> Result<Value, Error> {
-    let (client, name) = (call.client(), call.required("name")?);
+    let client = call.client();
+    let name = call.required("name")?;
     match super::action(&call, &[("pause", Some(true)), ("resume", Some(false)), ("delete", None)])? {
         Some(true) => _ = client.pause_schedule(name).await?,
         Some(false) => _ = client.resume_schedule(name).await?,

@@ -15,7 +15,8 @@ use crate::error::{Error, without_flags};
 use crate::protobuf::{all_to_json, to_json};
 
 fn document(replay: &Replay, operators: &[wire::OperatorStatus]) -> Value {
-    let (Replay { spec, state, .. }, (jobs, completion)) = (replay, replay.completion());
+    let Replay { spec, state, .. } = replay;
+    let (jobs, completion) = replay.completion();
     let is_known = replay.unknown_partitions().is_empty();
     json!({
         "name": spec.name,
@@ -42,7 +43,8 @@ async fn promotions(call: &Call, topic: &str) -> Result<Value, Error> {
 }
 
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
-    let (mut control, mut replays) = (call.control.clone(), Vec::new());
+    let mut control = call.control.clone();
+    let mut replays = Vec::new();
     for listed in Replay::list(&mut control, &call.progress()).await? {
         // The listing has no progress.
         let current =
@@ -86,7 +88,8 @@ pub(super) async fn describe(call: Call) -> Result<Value, Error> {
 }
 
 pub(super) async fn start(call: Call) -> Result<Reply, Error> {
-    let (source, operator) = (call.required("source")?, call.required("operator")?);
+    let source = call.required("source")?;
+    let operator = call.required("operator")?;
     let operators = arqon_replay::list_operators(&mut call.control.clone()).await?;
     let (operator_type, version) = arqon_replay::resolve_operator(operator, &operators)?;
     let sample = call.parse("sample_percent", |text| match text.trim().trim_end_matches('%').parse::<f64>() {
@@ -105,7 +108,8 @@ pub(super) async fn start(call: Call) -> Result<Reply, Error> {
         effects: call.flag("allow_effects")?,
         ..Default::default()
     };
-    let (from, to) = (call.parse("from", parse_point)?, call.parse("to", parse_point)?);
+    let from = call.parse("from", parse_point)?;
+    let to = call.parse("to", parse_point)?;
     let request = wire::StartReplayRequest { spec: Some(spec), from: from.map(Into::into), to: to.map(Into::into) };
     let replay = Replay::from(control!(call, start_replay, request).await?);
     if let Some(warning) = replay.effects_warning() {
@@ -191,12 +195,15 @@ pub(super) fn options(call: &Call) -> Result<PromoteOptions, Error> {
         score: scoring(call)?,
     };
     diff.parse_rules().map_err(|error| Error::with_code("VALIDATION_ERROR", error.to_string()))?;
-    let (retire, min_jobs) = (call.all("retire").map(str::to_owned).collect(), call.number("min_jobs", 0..=u64::MAX)?);
+    let retire = call.all("retire").map(str::to_owned).collect();
+    let min_jobs = call.number("min_jobs", 0..=u64::MAX)?;
     Ok(PromoteOptions { diff, retire, condition: text("condition"), min_jobs, canary: canary_options(call)? })
 }
 
 pub(super) async fn compare(call: Call) -> Result<Value, Error> {
-    let (options, name, mut control) = (options(&call)?, call.required("name")?, call.control.clone());
+    let options = options(&call)?;
+    let name = call.required("name")?;
+    let mut control = call.control.clone();
     let _permit = call.nodes.comparisons.acquire().await;
     let diff = arqon_replay::diff(call.client(), &mut control, name, options.diff.clone(), &call.progress()).await?;
     diff.summary.rule_warnings.iter().for_each(|warning| call.warnings.add(warning));
@@ -212,11 +219,14 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
 }
 
 pub(super) async fn job(call: Call) -> Result<Value, Error> {
-    let (replay, at) = (named(&call).await?, call.position()?);
+    let replay = named(&call).await?;
+    let at = call.position()?;
     if replay.spec.is_pipeline() {
         return pipeline_job(&call, &replay, at.partition, at.offset).await;
     }
-    let (source, id, group) = (&replay.spec.source, replay.id(), call.get("group"));
+    let source = &replay.spec.source;
+    let id = replay.id();
+    let group = call.get("group");
     let job = jobs::origin(&call.client().job_at(source, at.partition, at.offset)?.describe().await?);
     let input = events::read(&call, &job).await?;
     let results_topic = call.client().describe_topic(source).await?.results_topic;
@@ -256,12 +266,14 @@ fn final_document(FinalResult { event, failure }: &FinalResult) -> Value {
 }
 
 pub(super) async fn promote(call: Call) -> Result<Value, Error> {
-    let (options, replay) = (options(&call)?, named(&call).await?);
+    let options = options(&call)?;
+    let replay = named(&call).await?;
     call.require(Need::Topic(Verb::Admin, &replay.spec.source)).await?;
     if options.canary.is_none() {
         call.required("retire")?;
     }
-    let (_permit, mut control) = (call.nodes.comparisons.acquire().await, call.control.clone());
+    let _permit = call.nodes.comparisons.acquire().await;
+    let mut control = call.control.clone();
     let promoted =
         arqon_replay::promote(call.client(), &mut control, &replay.spec.name, options, &call.progress()).await?;
     Ok(to_json(&promoted.promotion))

@@ -110,8 +110,10 @@ impl Scan<'_> {
     /// The offsets to read, and where a tail would continue.
     async fn ranges(&mut self) -> Result<(Ranges, BTreeMap<u32, u64>), Error> {
         let call = self.call;
-        let (only, cursor) = (call.partition()?, call.parse("cursor", parse_cursor)?);
-        let (from, until) = (call.parse("from", parse_point)?, call.parse("until", parse_point)?);
+        let only = call.partition()?;
+        let cursor = call.parse("cursor", parse_cursor)?;
+        let from = call.parse("from", parse_point)?;
+        let until = call.parse("until", parse_point)?;
         let wire::TopicStatus { description, leaders, .. } = topics::status(call, self.topic).await?;
         self.is_compacted = description.as_ref().is_some_and(|topic| topic.compaction.is_some());
         let count = description.unwrap_or_default().partitions.len() as u32;
@@ -119,7 +121,8 @@ impl Scan<'_> {
             return Err(Error::invalid("partition", format_args!("{} has partitions 0 to {}", self.topic, count - 1)));
         }
         let is_tail = cursor.iter().flatten().any(|(_, range)| range.end == u64::MAX);
-        let (mut ranges, mut ends) = (Ranges::new(), BTreeMap::new());
+        let mut ranges = Ranges::new();
+        let mut ends = BTreeMap::new();
         for partition in (0..count).filter(|partition| only.is_none_or(|only| only == *partition)) {
             let known = cursor.as_ref().and_then(|cursor| cursor.get(&partition));
             if cursor.is_some() && known.is_none() && !is_tail {
@@ -156,7 +159,8 @@ impl Scan<'_> {
         let parts =
             Vec::from_iter(ranges.iter().map(|(partition, range)| self.part(*partition, range.clone()).boxed()));
         let mut parts = stream::iter(parts).buffer_unordered(CONCURRENCY);
-        let (mut matches, mut filter_error) = (Vec::<Match>::new(), None);
+        let mut matches = Vec::<Match>::new();
+        let mut filter_error = None;
         while let Some(part) = parts.try_next().await? {
             ranges.insert(part.partition, part.rest);
             filter_error = filter_error.or(part.filter_error);
@@ -182,7 +186,8 @@ impl Scan<'_> {
         let mut part = Part { partition, rest, matches: Vec::new(), filter_error: None };
         let mut length = self.limit as u64;
         while !part.rest.is_empty() && part.matches.len() < self.limit {
-            let (began, Range { start, end }) = (Instant::now(), part.rest.clone());
+            let began = Instant::now();
+            let Range { start, end } = part.rest.clone();
             let range = match self.is_newest_first {
                 true if self.is_compacted => self.last_events(partition, start..end, length).await?,
                 true => end - length.min(end - start)..end,
@@ -206,7 +211,8 @@ impl Scan<'_> {
         while !range.is_empty() {
             let width = range.end - range.start;
             let offset = range.end - if is_bisecting { width.div_ceil(2) } else { length.min(width) };
-            let (topic, bytes_max) = (self.topic.to_owned(), FETCH_SIZE);
+            let topic = self.topic.to_owned();
+            let bytes_max = FETCH_SIZE;
             let fetch = wire::Fetch { topic, partition, offset, bytes_max, accepts_gaps: true, ..Default::default() };
             let batches = match self.call.client().fetch_raw(fetch).await {
                 Err(error) if error.code() == Some(wire::ErrorCode::OffsetOutOfRange) => Vec::new(),
@@ -226,7 +232,8 @@ impl Scan<'_> {
     /// Adds the matches in `range` that come first, up to the limit. The log can only be read forwards.
     async fn read(&self, part: &mut Part, range: Range<u64>) -> Result<(), Error> {
         let mut consumer = events::consumer(self.call, self.topic, part.partition, range.start, FETCH_SIZE).await?;
-        let (mut found, mut count) = (VecDeque::new(), 0);
+        let mut found = VecDeque::new();
+        let mut count = 0;
         while let Some(event) = events::next(&mut consumer).await?.filter(|event| range.contains(&event.offset)) {
             let Event { time_ms, partition, offset, .. } = event;
             if self.matches(&event, &mut part.filter_error) {

@@ -95,7 +95,8 @@ async fn select_failed(call: &Call, topic: &str, filter: &JobFilter) -> Result<F
 }
 
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
-    let (topic, limit) = (call.required("topic")?, call.number("limit", 1..=JOB_LIST_COUNT_MAX.into())?);
+    let topic = call.required("topic")?;
+    let limit = call.number("limit", 1..=JOB_LIST_COUNT_MAX.into())?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT) as u32;
     let page = read_page(&call, &filter(&call)?, limit, call.get("cursor")).await?;
     warn_of(&call, page.filter_error.as_deref());
@@ -160,8 +161,9 @@ fn summary(topic: &str, job: &JobSummary) -> Value {
 }
 
 pub(super) async fn retry(call: Call) -> Result<Value, Error> {
-    let (topic, is_confirmed, (filter, until)) =
-        (call.required("topic")?, call.flag("confirm")?, bounded_filter(&call)?);
+    let topic = call.required("topic")?;
+    let is_confirmed = call.flag("confirm")?;
+    let (filter, until) = bounded_filter(&call)?;
     call.require(Need::Topic(Verb::Publish, topic)).await?;
     let failed = select_failed(&call, topic, &filter).await?.refire(call.flag("refire")?);
     warn_of(&call, failed.filter_error());
@@ -185,8 +187,9 @@ async fn cancel_one(call: Arc<Call>, job: JobHandle) -> Result<bool, Error> {
 
 pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
     let call = Arc::new(call);
-    let (topic, is_confirmed, (mut filter, until)) =
-        (call.required("topic")?, call.flag("confirm")?, bounded_filter(&call)?);
+    let topic = call.required("topic")?;
+    let is_confirmed = call.flag("confirm")?;
+    let (mut filter, until) = bounded_filter(&call)?;
     call.require(Need::Topic(Verb::Publish, topic)).await?;
     if !filter.outcomes.is_empty() || filter.states.contains(&JobState::Done) {
         return Err(Error::invalid("state", "jobs that have ended cannot be cancelled"));
@@ -194,7 +197,9 @@ pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
     if filter.states.is_empty() {
         filter = filter.state("open")?;
     }
-    let (mut matched, mut changed, mut cursor) = (0, 0, None);
+    let mut matched = 0;
+    let mut changed = 0;
+    let mut cursor = None;
     loop {
         let page = read_page(&call, &filter, JOB_LIST_COUNT_MAX, cursor.as_deref()).await;
         let page = page.map_err(|error| partial(error, changed))?;

@@ -64,7 +64,8 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
     });
     let recent = timeout(OFFSET_TIMEOUT, try_join_all(Vec::from_iter(recent))).await.ok().and_then(Result::ok);
     let recent = recent.map(|counts| counts.iter().sum::<u64>());
-    let (events, size) = (sum(arqon_admin::event_count), sum(|leader| leader.size));
+    let events = sum(arqon_admin::event_count);
+    let size = sum(|leader| leader.size);
     let mut row = json!({
         "topic": topic.topic,
         "events": int64(events),
@@ -107,7 +108,8 @@ async fn job_count(call: &Call, topic: &str, since_ms: u64) -> Option<u64> {
 /// The ready jobs of the group that is furthest behind, and the leased jobs of all groups.
 fn backlog(leaders: &[wire::PartitionStatus]) -> (u64, u64) {
     let named = leaders.iter().flat_map(|leader| &leader.backlogs).filter(|backlog| !backlog.group.is_empty());
-    let (mut groups, mut running) = (BTreeSet::new(), 0);
+    let mut groups = BTreeSet::new();
+    let mut running = 0;
     for backlog in named {
         groups.insert(backlog.group.as_str());
         running += backlog.leased;
@@ -131,7 +133,8 @@ pub(super) async fn activity(call: Call) -> Result<Value, Error> {
     if named.len() > ACTIVITY_TOPIC_COUNT_MAX {
         return Err(Error::invalid("topic", format_args!("the limit is {ACTIVITY_TOPIC_COUNT_MAX} topics")));
     }
-    let (mut counts, mut partitions) = (BTreeMap::new(), Vec::new());
+    let mut counts = BTreeMap::new();
+    let mut partitions = Vec::new();
     for topic in named {
         counts.insert(topic, vec![0; BUCKET_COUNT]);
         for leader in topics::status(&call, topic).await?.leaders {
@@ -164,7 +167,8 @@ async fn boundaries(
     offsets[0] = offset_at(0).await?.min(leader.committed);
     let mut ranges = vec![(0, BUCKET_COUNT)];
     while let Some((low, high)) = ranges.pop() {
-        let (first, last) = (offsets[low], offsets[high]);
+        let first = offsets[low];
+        let last = offsets[high];
         if first == last {
             offsets[low..high].fill(first);
         } else if high - low > 1 {

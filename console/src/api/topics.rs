@@ -49,7 +49,9 @@ pub(super) async fn reset_group(call: Call) -> Result<Value, Error> {
             Point::Time(time_ms) => To::TimeMs(time_ms),
         }),
     })?;
-    let (topic, group, partition) = (call.text("topic"), call.text("group"), call.partition()?);
+    let topic = call.text("topic");
+    let group = call.text("group");
+    let partition = call.partition()?;
     let request = wire::ResetConsumerGroupRequest { topic, group, partition, to };
     Ok(to_json(&control!(call, reset_consumer_group, request).await?))
 }

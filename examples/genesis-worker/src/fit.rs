@@ -134,7 +134,8 @@ impl Grid {
 /// Finds the cell size and phases that explain the most variance. Ties go to the smallest cell and phase. Returns
 /// `None` if the picture has one colour.
 fn best_grid(picture: &Picture) -> Option<Grid> {
-    let (width, height) = (picture.width() as usize, picture.height() as usize);
+    let width = picture.width() as usize;
+    let height = picture.height() as usize;
     // All values are integers below 2^53, so this arithmetic is exact.
     let count = (width * height) as f64;
     let columns = column_sums(picture, width, height);
@@ -143,7 +144,8 @@ fn best_grid(picture: &Picture) -> Option<Grid> {
 
     let mut best: Option<Grid> = None;
     // The best fit so far as a fraction, so that candidates are compared without division.
-    let (mut best_numerator, mut best_denominator) = (0.0, 1.0);
+    let mut best_numerator = 0.0;
+    let mut best_denominator = 1.0;
     let mut line: Vec<Lanes> = vec![[0; 4]; width];
     let mut running: Vec<Lanes> = vec![[0; 4]; width + 1];
     for cell in CELL_PX_MIN as usize..=(CELL_PX_MAX as usize).min(width.max(height)) {
@@ -264,8 +266,10 @@ impl Classes {
         let bits_y = grid.bits(grid.phase_y, picture.height() as usize);
         let width = bits_x.len();
         let rows = picture.rgb().chunks_exact(width * 3);
-        let (mut above, mut here) = (Vec::new(), Vec::with_capacity(width * 3));
-        let (mut products, mut pairs) = (0.0, 0);
+        let mut above = Vec::new();
+        let mut here = Vec::with_capacity(width * 3);
+        let mut products = 0.0;
+        let mut pairs = 0;
         for (row, bit_y) in rows.zip(&bits_y) {
             here.clear();
             for (pixel, bit_x) in row.chunks_exact(3).zip(&bits_x) {
@@ -338,7 +342,8 @@ impl Histogram {
     /// The noise's sum of squares, and the number of values in it. If one end is clipped, only the half on the other
     /// side of the median is used.
     fn noise(&self) -> (f64, f64) {
-        let (count, median) = (self.count(), self.median());
+        let count = self.count();
+        let median = self.median();
         match self.clipped() {
             (true, false) => (self.squares_about(f64::from(median), median..=255), count / 2.0),
             (false, true) => (self.squares_about(f64::from(median), 0..=median), count / 2.0),

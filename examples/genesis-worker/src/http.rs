@@ -45,7 +45,8 @@ pub fn router(noise_digits: Option<u8>) -> Router {
 }
 
 fn router_with(slot_count: usize, core_count: usize, noise_digits: Option<u8>) -> Router {
-    let (slots, cores) = (Arc::new(Semaphore::new(slot_count)), Arc::new(Semaphore::new(core_count)));
+    let slots = Arc::new(Semaphore::new(slot_count));
+    let cores = Arc::new(Semaphore::new(core_count));
     let capacity = Arc::new(Capacity { slots, cores, noise_digits });
     Router::new()
         .route("/distill", post(handle_distill))

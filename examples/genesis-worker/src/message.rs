@@ -77,7 +77,10 @@ impl DistillRequest {
         let Value::Object(fields) = value else {
             return Err(BadField::new("body", "must be a JSON object"));
         };
-        let (mut job_id, mut image_data, mut width, mut height) = (None, None, None, None);
+        let mut job_id = None;
+        let mut image_data = None;
+        let mut width = None;
+        let mut height = None;
         let mut asset_type = AssetType::default();
         for (name, value) in fields {
             match name.as_str() {
@@ -108,7 +111,8 @@ impl DistillRequest {
         let bytes = BASE64_STANDARD
             .decode(text.unwrap_or(&self.image_data))
             .map_err(|error| BadField::new("imageData", format!("not base64: {error}")))?;
-        let (width, height) = (self.width, self.height);
+        let width = self.width;
+        let height = self.height;
         let picture =
             if Picture::is_png(&bytes) { Picture::from_png(&bytes) } else { Picture::from_rgba(width, height, &bytes) };
         let picture = picture.map_err(|error| match error {

@@ -18,7 +18,8 @@ pub fn sample(set: u64, index: u64) -> (Seed, Picture) {
     };
     let cell_px = random.between(4, width.min(height) / 2 - 4);
     let (color_a, color_b) = loop {
-        let (a, b) = (random.color(), random.color());
+        let a = random.color();
+        let b = random.color();
         if a.iter().zip(b).any(|(a, b)| a.abs_diff(b) >= CONTRAST_MIN) {
             break (a, b);
         }

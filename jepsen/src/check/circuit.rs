@@ -69,7 +69,8 @@ fn compare(history: &History, source: &str, derived: &[(&str, &KeyHistory)]) -> 
             };
             event.outputs.push((name, *offset));
             if let Some(before) = last.insert(event.partition, event.offset).filter(|before| *before > event.offset) {
-                let (partition, made_of) = (event.partition, event.offset);
+                let partition = event.partition;
+                let made_of = event.offset;
                 let detail = format!(
                     "offset {offset} of {name} is derived from offset {made_of} of {partition}, but an earlier \
                      output is derived from offset {before}"

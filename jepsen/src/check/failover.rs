@@ -147,7 +147,8 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
     let mut found: Vec<Anomaly> = checked.iter().filter(|failover| failover.nanos > NANOS_MAX).map(too_long).collect();
     let median = checked.get(checked.len() / 2).filter(|_| checked.len() >= MEDIAN_COUNT_MIN);
     if let Some(median) = median.filter(|median| median.nanos > MEDIAN_NANOS_MAX) {
-        let (ms, count) = (median.nanos / 1_000_000, checked.len());
+        let ms = median.nanos / 1_000_000;
+        let count = checked.len();
         let bound = MEDIAN_NANOS_MAX / 1_000_000;
         let detail = format!("the median of {count} failovers is {ms} ms, the limit is {bound} ms");
         found.push(Anomaly::new("slow-failover", "", detail));
@@ -197,7 +198,8 @@ mod tests {
         let mut history = History { nodes: vec![3], ..History::default() };
         let mut key = KeyHistory::default();
         for (index, pause) in (1..).zip(pauses) {
-            let (time, value) = (index * 100 * NANOS, 2 * index);
+            let time = index * 100 * NANOS;
+            let value = 2 * index;
             let leads = vec!["t/0".to_owned()];
             let ended = Some(time + NANOS / 10);
             history.faults.push(Fault { f: fault.into(), node: Some(3), leads, time, ended, ..Fault::default() });

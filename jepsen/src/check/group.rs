@@ -60,7 +60,8 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
                 known.begins = known.begins.min(Some(*offset));
             }
             GroupAction::Restarts => {
-                let (name, Epoch { commits, reads, .. }) = (key.name, &*known);
+                let name = key.name;
+                let Epoch { commits, reads, .. } = &*known;
                 let detail = format!(
                     "in epoch {epoch} of {name} a member restarts at offset {offset}, after reading up to {reads} and \
                      committing {commits}"
@@ -71,7 +72,8 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
             GroupAction::Commits => known.commits = known.commits.max(*offset),
         }
     }
-    let (mut read, mut committed) = (0, 0);
+    let mut read = 0;
+    let mut committed = 0;
     for (number, epoch) in &epochs {
         if let [one, other, ..] = epoch.members.as_slice() {
             let detail = format!("epoch {number} of {} belonged to members {one} and {other}", key.name);

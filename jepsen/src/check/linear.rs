@@ -134,7 +134,9 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
 
 fn to_anomaly(key: &Key<'_>, late: Step, early: Step) -> Anomaly {
     let process = |step: Step| key.reads.get(step.id as usize).map_or(0, |read| read.process);
-    let (name, begun, ended) = (key.name, late.invoked, early.ended);
+    let name = key.name;
+    let begun = late.invoked;
+    let ended = early.ended;
     match (late.is_append(), early.is_append()) {
         (false, true) => {
             let detail = format!(
@@ -252,7 +254,8 @@ mod tests {
     fn tail_read_must_include_previously_read_values() {
         let unknown =
             || vec![fixtures::acked(1, 0, 0, 10), Append { process: 2, ..fixtures::append(2, 20, Outcome::Unknown) }];
-        let (both, one) = ([(0, 1), (1, 2)], [(0, 1)]);
+        let both = [(0, 1), (1, 2)];
+        let one = [(0, 1)];
         let reads = vec![tail(8, 0, 2, 30, 40, &both), tail(9, 0, 1, 41, 50, &one)];
         // The first read proves that the value is committed, so the second read is stale.
         assert_eq!(kinds(unknown(), reads), ["stale-read"]);

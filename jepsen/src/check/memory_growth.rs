@@ -43,7 +43,8 @@ pub(super) fn measured(history: &History) -> Option<MemoryMib> {
     let samples: Vec<u64> = history.memory.iter().map(|sample| sample.bytes).collect();
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let fifth = samples.len().div_ceil(5);
-    let (begin, end) = (median(&samples[..fifth])?, median(&samples[samples.len() - fifth..])?);
+    let begin = median(&samples[..fifth])?;
+    let end = median(&samples[samples.len() - fifth..])?;
     Some(MemoryMib { begin: mib(begin), end: mib(end), max: mib(samples.iter().copied().max()?) })
 }
 

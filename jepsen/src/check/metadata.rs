@@ -125,7 +125,8 @@ fn moved_back(history: &History, name: &str, topic: &TopicHistory, listing: &Lis
         return None;
     }
     let unknown = moves.filter(|change| change.outcome == Outcome::Unknown);
-    let (mut may_lack, mut may_have) = (false, false);
+    let mut may_lack = false;
+    let mut may_have = false;
     for change in unknown {
         if let ChangeKind::Move { from: also_from, to: also_to } = change.kind {
             may_lack |= also_from == to;

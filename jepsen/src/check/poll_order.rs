@@ -51,7 +51,8 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
 
 /// Checks for values skipped before a read's first value. A read may stop before the end of the log.
 fn begins(key: &Key<'_>, read: &Read) -> Option<Anomaly> {
-    let (asked, (first, value)) = (read.offset?, read.values.iter().next()?);
+    let asked = read.offset?;
+    let (first, value) = read.values.iter().next()?;
     let rank_asked = key.order.rank_from(asked.max(read.log_start.unwrap_or(0)));
     let rank_first = key.order.rank(first, rank_asked)?;
     let value = value?;

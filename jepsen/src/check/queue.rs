@@ -33,7 +33,8 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
         let Some(results_name) = results_of(name) else { continue };
         let none = KeyHistory::default();
         let results = history.keys.get(&results_name).unwrap_or(&none);
-        let (jobs_order, results_order) = (Order::of(jobs), Order::of(results));
+        let jobs_order = Order::of(jobs);
+        let results_order = Order::of(results);
         let jobs_key = Key::new(name, jobs, history, &jobs_order);
         let results_key = Key::new(&results_name, results, history, &results_order);
         found.extend(one_result(&jobs_key, &results_key));

@@ -35,7 +35,8 @@ pub(super) fn longest(history: &History, begin: u64, end: u64, ignored: &[&str])
     changes.retain(|time| (begin..end).contains(time));
     changes.extend([begin, end]);
     changes.sort_unstable();
-    let (mut longest, mut since) = ((0, begin), None);
+    let mut longest = (0, begin);
+    let mut since = None;
     for part in changes.windows(2) {
         let now = faults.iter().filter(|fault| (fault.time..until(fault)).contains(&part[0]));
         if has_quorum(members(history, part[0]), now.copied()) {
@@ -57,7 +58,8 @@ fn members(history: &History, time: u64) -> &[u64] {
 
 /// Whether more than half of `nodes` can reach each other during these faults.
 fn has_quorum<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> bool {
-    let (mut unavailable, mut cut) = (Vec::new(), Vec::new());
+    let mut unavailable = Vec::new();
+    let mut cut = Vec::new();
     for fault in faults {
         let half = fault.nodes.len() / 2;
         match fault.f.as_str() {
@@ -93,7 +95,8 @@ mod tests {
     use super::*;
 
     fn fault(f: &str, node: u64, nodes: &[u64], seconds: (u64, u64)) -> Fault {
-        let (time, ended) = (seconds.0 * NANOS, Some(seconds.1 * NANOS));
+        let time = seconds.0 * NANOS;
+        let ended = Some(seconds.1 * NANOS);
         Fault { f: f.into(), node: Some(node), nodes: nodes.to_vec(), time, ended, ..Fault::default() }
     }
 
@@ -121,7 +124,8 @@ mod tests {
         assert_eq!(seconds(vec![fault("partition-ring", 0, &[1, 2, 3], (20, 90))]), 20);
         let halves_of_four = fault("partition-halves", 0, &[1, 2, 4, 3], (20, 90));
         assert_eq!(seconds(vec![halves_of_four]), 20, "two of four are not a quorum");
-        let (all, unavailable) = (fault("roll", 0, &[1, 2, 4], (5, 6)), fault("pause", 4, &[4], (10, 90)));
+        let all = fault("roll", 0, &[1, 2, 4], (5, 6));
+        let unavailable = fault("pause", 4, &[4], (10, 90));
         assert_eq!(seconds(vec![all, unavailable, fault("kill", 2, &[2], (20, 90))]), 20, "node 3 has left");
     }
 }

@@ -22,7 +22,8 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
     sends.sort_unstable();
     let mut found = Vec::new();
     for pair in sends.windows(2) {
-        let ((producer, one, first_offset, first), (other, two, second_offset, second)) = (pair[0], pair[1]);
+        let (producer, one, first_offset, first) = pair[0];
+        let (other, two, second_offset, second) = pair[1];
         if producer == other && one < two && second_offset <= first_offset {
             let detail = format!(
                 "producer {producer} sent value {first} (offset {first_offset}) and then value {second} \

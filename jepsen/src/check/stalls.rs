@@ -29,7 +29,8 @@ pub(super) fn listed(history: &History) -> Vec<String> {
     for (name, appends) in keys.map(|(name, key)| (name, &key.appends)).chain(&jobs) {
         let mut previous = 0;
         for write in acked_writes(appends) {
-            let (begin, end) = (write.awaited.max(previous), write.acked);
+            let begin = write.awaited.max(previous);
+            let end = write.acked;
             previous = end;
             if end > begin + STALL_NANOS {
                 found.push((begin, end, name));
@@ -69,7 +70,8 @@ mod tests {
         history.keys.entry("t/0".into()).or_default().appends =
             vec![acked(1, 0, 0, NANOS), acked(2, 1, 20 * NANOS, 25 * NANOS), acked(3, 2, 40 * NANOS, 41 * NANOS)];
         assert_eq!(listed(&history), ["t/0 from 20.0 to 25.0 s, 5.0 s with a quorum: no fault"]);
-        let (time, ended) = (19 * NANOS, Some(23 * NANOS));
+        let time = 19 * NANOS;
+        let ended = Some(23 * NANOS);
         let kill =
             |node| Fault { f: "kill".into(), node: Some(node), nodes: vec![node], time, ended, ..Fault::default() };
         history.faults.push(kill(1));

@@ -21,7 +21,9 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
     wrong
         .filter(|access| !is_excused(access))
         .map(|access| {
-            let (token, verb, process) = (&access.token, &access.verb, access.process);
+            let token = &access.token;
+            let verb = &access.verb;
+            let process = access.process;
             let (kind, did) =
                 if access.accepted { ("token-accepted", "was allowed") } else { ("token-refused", "was not allowed") };
             let detail = format!(

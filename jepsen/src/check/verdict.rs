@@ -239,7 +239,8 @@ fn acked_around_faults(history: &History) -> (u64, u64) {
         return (0, 0);
     };
     let healed = liveness::heal_time(history).unwrap_or(u64::MAX);
-    let (mut during, mut after) = (0, 0);
+    let mut during = 0;
+    let mut after = 0;
     for write in writes(history) {
         let Outcome::Ok { time, .. } = write.outcome else { continue };
         during += u64::from(write.invoked >= first && time < healed);
@@ -337,7 +338,8 @@ mod tests {
             let fault = r#"{"process":"nemesis","f":"bit-flip","node":1,"time":3000000,"type""#;
             format!("{fault}:\"invoke\"}}\n{fault}:\"info\",\"proven\":{is_proven},\"detail\":\"{detail}\"}}\n")
         };
-        let (segment, vote) = ("logs/1-4/0-0.seg: bit 1 of byte 2 flipped", "logs/1-4/vote: bit 1 of byte 2 flipped");
+        let segment = "logs/1-4/0-0.seg: bit 1 of byte 2 flipped";
+        let vote = "logs/1-4/vote: bit 1 of byte 2 flipped";
         let verdict = checked(&(RUN.to_owned() + &flip(segment, true) + &flip(vote, false) + &flip(segment, true)));
         let counted =
             FaultCount { kind: "bit-flip".into(), injected: 3, proven: 2, parts: [("segment".into(), 2)].into() };

@@ -64,7 +64,8 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
     let stride = windows.div_ceil(WINDOW_COUNT_MAX).max(1);
     let sampled = chain.chunks(STEP_COUNT_MAX).step_by(stride);
     let to_anomaly = |window: &[Step]| {
-        let (first, last) = (window.first()?, window.last()?);
+        let first = window.first()?;
+        let last = window.last()?;
         let detail = format!(
             "{}: the {} appends and tail reads from offset {} to {} have no order that explains their responses",
             key.name,
@@ -124,7 +125,8 @@ mod tests {
         let mut key = KeyHistory::default();
         let mut points: Vec<u64> = (0..random.random_range(1..14)).map(|_| random.random_range(0..100)).collect();
         points.sort_unstable();
-        let (mut offset, mut log) = (0, Vec::new());
+        let mut offset = 0;
+        let mut log = Vec::new();
         for (value, point) in (1..).zip(points) {
             let begun = point.saturating_sub(random.random_range(0..25));
             let ended = point + random.random_range(0..25);
@@ -189,7 +191,8 @@ mod tests {
 
     #[test]
     fn both_checkers_agree_on_random_small_histories() {
-        let (mut good, mut bad) = (0, 0);
+        let mut good = 0;
+        let mut bad = 0;
         for seed in 0..4_000 {
             let mut random = StdRng::seed_from_u64(seed);
             let planted = seed % 2 == 1;
@@ -197,7 +200,8 @@ mod tests {
             let order = Order::of(&key);
             let whole = history::History::default();
             let key = Key::new("t/0", &key, &whole, &order);
-            let (ours, theirs) = (linear::check(&key), is_linearizable(&key, &chain(&key)));
+            let ours = linear::check(&key);
+            let theirs = is_linearizable(&key, &chain(&key));
             assert_eq!(ours.is_empty(), theirs, "seed {seed}: {ours:?} in {key:?}", key = (key.appends, key.reads));
             assert!(planted || theirs, "seed {seed}: a correct log must be linearizable");
             *(if theirs { &mut good } else { &mut bad }) += 1;

@@ -58,7 +58,8 @@ impl Ext4 {
     /// # Errors
     /// mount fails.
     pub async fn attach(&self) -> Result<(), Error> {
-        let (image, mount) = (self.image.display().to_string(), self.mount.display().to_string());
+        let image = self.image.display().to_string();
+        let mount = self.mount.display().to_string();
         let options = format!("loop,noatime,noinit_itable,{}", self.options);
         run_tool("mount", &["-t", "ext4", "-o", &options, &image, &mount], "").await.map(|_| ())
     }

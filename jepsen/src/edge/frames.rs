@@ -36,7 +36,8 @@ enum Part {
 /// Opens all `connections`, then sends `count` bad frames over them. Returns a summary.
 pub(super) async fn send(cluster: &EdgeCluster, connections: u64, count: u64) -> Result<Passed, String> {
     let begin = Instant::now();
-    let (mut opening, handshakes) = (JoinSet::new(), Arc::new(Semaphore::new(HANDSHAKE_COUNT_MAX)));
+    let mut opening = JoinSet::new();
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKE_COUNT_MAX));
     for index in 0..connections {
         // Open the stalled handshakes last: they time out soon, and all connections should be open at once.
         let part = match index * 10 / connections {
@@ -44,7 +45,8 @@ pub(super) async fn send(cluster: &EdgeCluster, connections: u64, count: u64) ->
             8 => Part::ByteByByte,
             _ => Part::HalfHandshake,
         };
-        let (shield, token) = (cluster.shield().to_owned(), cluster.addresses.token.clone());
+        let shield = cluster.shield().to_owned();
+        let token = cluster.addresses.token.clone();
         let handshakes = handshakes.clone();
         opening.spawn(async move {
             let _permit = handshakes.acquire_owned().await.map_err(text)?;
@@ -62,7 +64,8 @@ pub(super) async fn send(cluster: &EdgeCluster, connections: u64, count: u64) ->
     for (part, index, raw) in opened {
         running.spawn(misbehave(part, index, raw, each));
     }
-    let (mut ends, mut answered) = (BTreeMap::new(), 0);
+    let mut ends = BTreeMap::new();
+    let mut answered = 0;
     while let Some(ended) = running.join_next().await {
         let (end, errors) = ended.map_err(text)??;
         *ends.entry(end).or_insert(0) += 1;

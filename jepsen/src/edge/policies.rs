@@ -38,7 +38,8 @@ const PRODUCER_COUNT: usize = 20;
 pub(super) async fn misbehave(cluster: &EdgeCluster) -> Result<Passed, String> {
     let (stop, stopping) = watch::channel(false);
     let calm = tenant(cluster, "calm", PULSES).await?;
-    let (mut beside, mut blocked) = (JoinSet::new(), JoinSet::new());
+    let mut beside = JoinSet::new();
+    let mut blocked = JoinSet::new();
     beside.spawn(publish(calm, "guarded", stopping.clone()));
     for (mode, event) in FAILURE_MODES {
         let client = tenant(cluster, mode, BUSY).await?;
@@ -56,7 +57,8 @@ pub(super) async fn misbehave(cluster: &EdgeCluster) -> Result<Passed, String> {
     }
     times.sort_unstable();
     let [median, most, all] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100].as_millis());
-    let (blocked, others) = (FAILURE_MODES.len() * EVENT_COUNT, times.len());
+    let blocked = FAILURE_MODES.len() * EVENT_COUNT;
+    let others = times.len();
     let summary = format!(
         "policies: {blocked} events blocked, 0 written; {others} unaffected events acknowledged in p50 {median} \
          ms, p99 {most} ms, max {all} ms"

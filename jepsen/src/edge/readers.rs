@@ -49,7 +49,8 @@ pub(super) async fn outlive(cluster: &EdgeCluster) -> Result<String, String> {
 async fn read(client: Client) -> Result<Duration, String> {
     let options = ConsumerOptions { from: From::Earliest, ..Default::default() };
     let mut consumer = client.consumer(TOPIC, options).await.map_err(text)?;
-    let (mut longest, mut last) = (Duration::ZERO, None);
+    let mut longest = Duration::ZERO;
+    let mut last = None;
     for expected in 0..EVENT_COUNT {
         let event =
             timeout(TIMEOUT, consumer.next()).await.map_err(|_| format!("timed out waiting for event {expected}"))?;

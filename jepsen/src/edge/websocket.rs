@@ -132,7 +132,8 @@ impl RawSocket {
     /// Takes one complete message from the receive buffer.
     fn take(&mut self) -> Option<(u8, Bytes)> {
         let head = self.received.get(..2)?;
-        let (kind, size) = (head[0] & 0xf, usize::from(head[1]));
+        let kind = head[0] & 0xf;
+        let size = usize::from(head[1]);
         let (start, size) = match size {
             126 => (4, usize::from(u16::from_be_bytes(self.received.get(2..4)?.try_into().ok()?))),
             127 => (10, u64::from_be_bytes(self.received.get(2..10)?.try_into().ok()?) as usize),

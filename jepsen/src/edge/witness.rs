@@ -24,7 +24,8 @@ pub(super) struct Witness {
 impl Witness {
     /// Runs on its own thread, so that the load in this process does not inflate its latency.
     pub(super) fn start(cluster: &EdgeCluster) -> Result<Self, String> {
-        let (client, working) = (cluster.client()?, cluster.client()?);
+        let client = cluster.client()?;
+        let working = cluster.client()?;
         let (stop, stopping) = watch::channel(false);
         let runtime = Builder::new_current_thread().enable_all().build().map_err(text)?;
         let task = spawn_blocking(move || runtime.block_on(publish(working, stopping)));

@@ -46,7 +46,8 @@ impl Nemesis<'_> {
             // Retention may have removed the file.
             drop(fs::File::open(path));
         }
-        let (end, mut repaired) = (Instant::now() + REPAIR_TIMEOUT, 0.0);
+        let end = Instant::now() + REPAIR_TIMEOUT;
+        let mut repaired = 0.0;
         while repaired < sectors.len() as f64 && Instant::now() < end {
             sleep(POLL_INTERVAL).await;
             repaired = self.cluster.metric(node, "log_damage_repaired").await.map_or(repaired, |count| count - before);

@@ -67,7 +67,8 @@ impl Nemesis<'_> {
     /// Samples the node's clock and applies the next offset. Returns `None` once the clock has been correct again for
     /// one step.
     pub(super) async fn advance_clock(&mut self, active: &Active, mut skew: Skew) -> Result<Option<Active>, Error> {
-        let (fault, node) = (active.fault, active.label);
+        let fault = active.fault;
+        let node = active.label;
         // Wait even when the run is ending, so that the node sees this offset.
         sleep_until(active.until).await;
         if !skew.steps.is_empty() {

@@ -134,7 +134,8 @@ fn corrupt(path: &Path, how: Corruption, old: Option<&OldChunk>, random: &mut St
     let file = File::options().read(true).write(true).open(path)?;
     let message = match how {
         Corruption::Flip => {
-            let (at, bit) = (random.random_range(0..end), random.random_range(0..8));
+            let at = random.random_range(0..end);
+            let bit = random.random_range(0..8);
             file.write_all_at(&[bytes[at] ^ (1 << bit)], at as u64)?;
             format!("bit {bit} of byte {at} of {end} flipped")
         }

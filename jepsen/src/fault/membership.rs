@@ -243,8 +243,10 @@ impl Nemesis<'_> {
         let are_both = self.random.random_bool(BOTH_CHANCE);
         let is_kill = are_both || !may_cut || self.random.random_bool(0.5);
         let is_cut = may_cut && (are_both || !is_kill);
-        let (killed, cut) = (self.victim(change), self.victim(change));
-        let (killed, cut) = (killed.filter(|_| is_kill), cut.filter(|_| is_cut));
+        let killed = self.victim(change);
+        let cut = self.victim(change);
+        let killed = killed.filter(|_| is_kill);
+        let cut = cut.filter(|_| is_cut);
         let mut disruption = Disruption::default();
         if let Some(node) = killed
             && self.cluster.runs(node)
@@ -306,12 +308,14 @@ impl Nemesis<'_> {
         let status = self.cluster.status(0).await.unwrap_or_default();
         let nodes = status.nodes.iter().map(|node| {
             let info = node.info.clone().unwrap_or_default();
-            let (number, leaving) = (info.node, if info.leaving { " leaving" } else { "" });
+            let number = info.node;
+            let leaving = if info.leaving { " leaving" } else { "" };
             let voter = if node.voter { " voter" } else { "" };
             format!("node {number}{leaving}{voter}, {} replicas, problems {:?}", node.replica_count, node.problems)
         });
         let moves = status.moves.iter().map(|change| {
-            let (topic, partition) = (&change.topic, change.partition);
+            let topic = &change.topic;
+            let partition = change.partition;
             format!(
                 "move of {topic}/{partition} from {:?} to {:?}: {:?}, {} behind",
                 change.from, change.to, change.phase, change.behind

@@ -298,7 +298,8 @@ impl<'a> Nemesis<'a> {
 
     /// A random duration with a log-uniform distribution.
     pub(super) fn time(&mut self, min_ms: u64, max_ms: u64) -> Duration {
-        let (min, max) = (min_ms.max(1) as f64, max_ms.max(min_ms).max(1) as f64);
+        let min = min_ms.max(1) as f64;
+        let max = max_ms.max(min_ms).max(1) as f64;
         let exponent = self.random.random_range(0.0..=1.0);
         Duration::from_millis((min * (max / min).powf(exponent)) as u64)
     }

@@ -123,7 +123,8 @@ impl Nemesis<'_> {
         let mut nodes = self.cluster.nodes();
         nodes.shuffle(&mut self.random);
         self.begins(fault, 0, &nodes).await;
-        let (mut is_clean, mut details) = (true, Vec::new());
+        let mut is_clean = true;
+        let mut details = Vec::new();
         for node in &nodes {
             let was_clean = self.cluster.stop(*node).await?;
             is_clean &= was_clean;

@@ -73,7 +73,8 @@ impl Nemesis<'_> {
             // Every fsync fails, including those of logs that have not closed yet.
             _ => (shared, Instant::now() + FAILING_TIME),
         };
-        let (key_count, seconds) = (keys.len(), until.saturating_duration_since(Instant::now()).as_secs_f64());
+        let key_count = keys.len();
+        let seconds = until.saturating_duration_since(Instant::now()).as_secs_f64();
         self.history.record(Line { keys, nodes: vec![failing_node, away], ..Line::fault(fault.name(), 0) });
         sleep_until(until).await;
         self.history.record(Line::ended(fault.name(), 0));

@@ -151,7 +151,9 @@ impl Nemesis<'_> {
         let has_changed = has_changed(was, is.as_deref(), file.as_deref(), &step.binary);
         upgrade.is_proven &= has_changed;
         let not = if has_changed { "" } else { " (NOT the expected version)" };
-        let (node, was, is) = (step.node, shown(was), shown(is.as_deref()));
+        let node = step.node;
+        let was = shown(was);
+        let is = shown(is.as_deref());
         upgrade.details.push(format!("node {node} reported {was}, now {is}{not}"));
     }
 }

@@ -34,7 +34,8 @@ impl History {
     /// As [`History::load`].
     pub fn read(mut lines: impl BufRead) -> Result<Self, Error> {
         let mut parser = Parser::default();
-        let (mut text, mut number) = (Vec::new(), 0);
+        let mut text = Vec::new();
+        let mut number = 0;
         loop {
             text.clear();
             let size =
@@ -449,7 +450,9 @@ impl Parser {
 
     fn read_completed(&mut self, process: u64, key: usize, invoked: u64, line: Line) -> Result<(), String> {
         let of_key = &mut self.keys[key].1;
-        let (node, offset, last) = (line.node, line.offset, line.last.unwrap_or(false));
+        let node = line.node;
+        let offset = line.offset;
+        let last = line.last.unwrap_or(false);
         match line.value {
             _ if line.kind != Kind::Ok => {
                 let error = line.error.unwrap_or_default();

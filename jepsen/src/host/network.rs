@@ -56,7 +56,8 @@ impl Network {
             format!("link set {bridge} up"),
         ];
         for node in nodes {
-            let (namespace, veth) = (claim.namespace(*node), claim.veth(*node));
+            let namespace = claim.namespace(*node);
+            let veth = claim.veth(*node);
             tool::run("ip", &["netns", "add", &namespace], "").await?;
             steps.push(format!("link add {veth} type veth peer name eth0 netns {namespace}"));
             steps.push(format!("link set {veth} master {bridge} up"));
@@ -140,7 +141,8 @@ impl Network {
     /// # Errors
     /// tc fails.
     pub async fn slow(&self, node: u64, kbit_per_second: u32, delay_ms_max: u32) -> Result<(), Error> {
-        let (rate, delay) = (format!("{kbit_per_second}kbit"), format!("{delay_ms_max}ms"));
+        let rate = format!("{kbit_per_second}kbit");
+        let delay = format!("{delay_ms_max}ms");
         let args =
             ["qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "16kb", "latency", &delay];
         self.tc(node, &args).await.map(|_| ())

@@ -97,7 +97,9 @@ pub async fn run(program: &str, args: &[&str], input: &str) -> Result<String, Er
     command.process_group(0);
     let mut tool = Tool(command.spawn().map_err(to_error)?);
     let child = &mut tool.0;
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let feed = async move {
         if let Some(mut stdin) = stdin {
             // A command that reads no input may have exited already. Its exit status reports any failure.
@@ -142,7 +144,8 @@ mod tests {
     #[tokio::test]
     async fn cancelled_command_finishes_before_drop_returns() {
         let dir = tempfile::tempdir().unwrap();
-        let (begun, made) = (dir.path().join("begun"), dir.path().join("made"));
+        let begun = dir.path().join("begun");
+        let made = dir.path().join("made");
         let script = format!("touch {}; sleep 0.3; touch {}", begun.display(), made.display());
         let args = ["-c", &script];
         {

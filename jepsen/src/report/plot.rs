@@ -102,7 +102,8 @@ impl Drawing {
     }
 
     fn grid(&mut self, from: (f64, f64), to: (f64, f64)) {
-        let ((x1, y1), (x2, y2)) = (from, to);
+        let (x1, y1) = from;
+        let (x2, y2) = to;
         let _ = write!(self.out, "<line class=\"grid\" x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"/>");
     }
 
@@ -113,8 +114,11 @@ impl Drawing {
         let colours: BTreeMap<&str, &str> = kinds.into_iter().zip(FAULT_COLOURS.into_iter().cycle()).collect();
         for fault in history.faults.iter().filter(|fault| is_fault(&fault.f)) {
             let until = fault.ended.or(heal.filter(|heal| *heal >= fault.time)).unwrap_or(history.end);
-            let (from, to) = (self.x(fault.time as f64 / 1e9), self.x(until as f64 / 1e9));
-            let (top, bottom, colour) = (Self::y(1.0), Self::y(0.0), colours[fault.f.as_str()]);
+            let from = self.x(fault.time as f64 / 1e9);
+            let to = self.x(until as f64 / 1e9);
+            let top = Self::y(1.0);
+            let bottom = Self::y(0.0);
+            let colour = colours[fault.f.as_str()];
             let node = fault.node.filter(|node| *node != 0).map_or(String::new(), |node| format!(" node {node}"));
             let _ = write!(
                 self.out,
@@ -222,7 +226,8 @@ pub(super) fn latency(history: &History) -> String {
                 Ending::Ok(ms) => latency_share(ms),
                 Ending::Refused | Ending::Unknown => 1.0,
             };
-            let (x, y) = (drawing.x(sample.begin), Drawing::y(share));
+            let x = drawing.x(sample.begin);
+            let y = Drawing::y(share);
             points.insert(((x / POINT).round() as i64, (y / POINT).round() as i64));
         }
         let mut path = String::new();
@@ -264,7 +269,8 @@ pub(super) fn rate(history: &History) -> String {
     let mut drawing = Drawing::new("Writes per second", history);
     let width = (drawing.seconds / BUCKET_COUNT as f64).max(0.1);
     let count = ((drawing.seconds / width).ceil() as usize).max(1);
-    let (mut acked, mut other) = (vec![0.0; count], vec![0.0; count]);
+    let mut acked = vec![0.0; count];
+    let mut other = vec![0.0; count];
     for sample in samples(history) {
         let (at, counts) = match sample.end {
             Ending::Ok(ms) => (sample.begin + ms / 1_000.0, &mut acked),

@@ -132,7 +132,8 @@ impl Drain {
     fn new(shared: &Shared, topic: &str, partition: u32, node: Option<u64>, end: u64) -> Self {
         let history = shared.history.clone();
         let process = history.new_process();
-        let (topic, key) = (topic.to_owned(), key(topic, partition));
+        let key = key(topic, partition);
+        let topic = topic.to_owned();
         Self { topic, key, history, partition, node, process, last: true, end, next: 0, count: 0, skipped: Vec::new() }
     }
 

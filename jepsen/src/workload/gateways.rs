@@ -14,7 +14,8 @@ pub(super) struct Gateways {
 
 impl Gateways {
     pub(super) fn start(setup: &Setup) -> Self {
-        let (mut threads, running) = (JoinSet::new(), watch::Sender::new(()));
+        let mut threads = JoinSet::new();
+        let running = watch::Sender::new(());
         for gateway in Gateway::all(setup) {
             let running = running.subscribe();
             threads.spawn_blocking(move || supervise(gateway, running));

@@ -37,7 +37,8 @@ pub(super) async fn start(
     let topic = given.topics(kind).into_iter().next().unwrap_or_default();
     let endpoints = given.controls.iter().map(|address| endpoint(address, given.ca.as_deref()));
     let note = {
-        let (shared, topic) = (shared.clone(), topic.clone());
+        let shared = shared.clone();
+        let topic = topic.clone();
         // A job that was sent before the heal does not show that writes have resumed.
         let first_after_heal = AtomicU64::new(u64::MAX);
         move |client, partition, fact: Fact| {
@@ -70,7 +71,8 @@ pub(super) async fn start(
     let set_up = timeout(SETUP_TIMEOUT, arqon_queue_checks::set_up(&setup)).await;
     set_up.map_err(|_| Error(format!("timed out creating topic {topic}")))?;
     let gateways = Gateways::start(&setup);
-    let (mut tasks, stop_flag) = (JoinSet::new(), StopFlag::default());
+    let mut tasks = JoinSet::new();
+    let stop_flag = StopFlag::default();
     tasks.spawn(arqon_queue_checks::run(setup, stop_flag.clone()));
     Ok(Clients { tasks, stop_flag, gateways })
 }

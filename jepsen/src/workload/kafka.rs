@@ -160,7 +160,9 @@ impl Driver {
             if shared.stops() || self.in_flight.values().filter(|sent| sent.partition == partition).count() >= WINDOW {
                 continue;
             }
-            let (key, value, healed) = (shared.key(partition), shared.new_value(), shared.is_healed());
+            let key = shared.key(partition);
+            let value = shared.new_value();
+            let healed = shared.is_healed();
             let line = Line {
                 value: Some(Value::One(value)),
                 producer: Some(0),
@@ -175,7 +177,8 @@ impl Driver {
     }
 
     fn record(&mut self, report: &str) -> io::Result<()> {
-        let (shared, history) = (&self.shared, &self.shared.history);
+        let shared = &self.shared;
+        let history = &self.shared.history;
         let unexpected = || io::Error::other(format!("unexpected report {report:.100}"));
         let group = |f: &str, (member, generation, partition): Owner, offset: u64| {
             history.record(Line::group(f, &shared.key(partition), member, generation, offset));

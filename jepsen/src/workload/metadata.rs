@@ -85,7 +85,8 @@ impl Changer {
     }
 
     async fn create(&mut self, topic: &str) -> bool {
-        let (node, healed) = (self.node(), self.shared.is_healed());
+        let node = self.node();
+        let healed = self.shared.is_healed();
         let line = self.invoke("create", topic);
         let outcome = self.control.create(node, topic, 1).await;
         let created = self.complete(line, outcome) == Kind::Ok;
@@ -177,7 +178,8 @@ async fn list(shared: Arc<Shared>, control: Control, index: usize) {
 fn completion(line: Line, listed: Result<Vec<wire::TopicDescription>, CallError>) -> Line {
     match listed {
         Ok(listed) => {
-            let (topics, replicas) = (Some(retentions(&listed)), Some(replicas(&listed)));
+            let topics = Some(retentions(&listed));
+            let replicas = Some(replicas(&listed));
             Line { kind: Kind::Ok, topics, replicas, ..line }
         }
         Err(failure) => Line { kind: failure.kind(), error: Some(failure.error), ..line },

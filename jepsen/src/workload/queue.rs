@@ -312,7 +312,9 @@ impl Worker {
         let payload = payload::encode(&key(RESULTS_TOPIC, self.partition), value);
         let mut builder = BatchBuilder::new();
         let event_type = arqon_sdk::EventType::JobResult as u8;
-        let (id, key, headers) = (self.random.random(), &[][..], &[][..]);
+        let id = self.random.random();
+        let key = &[][..];
+        let headers = &[][..];
         let _fits = builder.append(&RecordParts {
             id,
             event_type,

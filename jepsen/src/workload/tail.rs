@@ -74,7 +74,8 @@ type Values = Vec<(u64, Option<u64>)>;
 
 /// Offsets and values from `next` on, and the offset after the last record.
 fn decode(fetched: &arqon_sdk::Fetched, key: &str, next: u64) -> Result<(Values, u64), DecodeError> {
-    let (mut values, mut end) = (Vec::new(), next);
+    let mut values = Vec::new();
+    let mut end = next;
     for batch in &fetched.batches {
         arqon_proto::records::<DecodeError>(batch, |index, record| {
             let offset = batch.header.base_offset.0 + u64::from(index);

@@ -103,7 +103,8 @@ impl Card {
         if is_exchanging && *lock(&self.is_drained) {
             return Ok(());
         }
-        let (rate, length) = (*Sound::RATES.start(), Duration::from_millis(BUFFER_MS.end() + wiring.buffer_ms));
+        let rate = *Sound::RATES.start();
+        let length = Duration::from_millis(BUFFER_MS.end() + wiring.buffer_ms);
         let zeros = will_play.then(|| Sound { rate, samples: vec![0.0; sample_count(length, rate)] });
         let session = Session::new(Purpose::Silence, wiring.clone(), Box::new(|| false));
         self.run(session, zeros.as_ref(), length, &|_, _| ()).map(drop)
@@ -129,10 +130,14 @@ impl Card {
     ) -> Result<Vec<Recording>, DeviceError> {
         let session = Arc::new(session);
         let wiring = &session.wiring;
-        let (mut is_drained, will_play) = (lock(&self.is_drained), play.is_some());
+        let mut is_drained = lock(&self.is_drained);
+        let will_play = play.is_some();
         let length = if will_play { length + wiring.latency() } else { length };
-        let ((close, closing), (closed_sender, closed)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
-        let (card, shared, play) = (self.clone(), session.clone(), play.cloned());
+        let (close, closing) = mpsc::channel::<()>();
+        let (closed_sender, closed) = mpsc::channel::<()>();
+        let card = self.clone();
+        let shared = session.clone();
+        let play = play.cloned();
         std::thread::spawn(move || {
             if let Err(error) = card.stream(&shared, play.as_ref(), length, &closing, closed_sender) {
                 shared.fail(error);
@@ -294,7 +299,9 @@ impl Port {
         }
         let config = StreamConfig { buffer_size: BufferSize::Fixed(frame_count), ..self.config.config() };
         let channels = usize::from(config.channels);
-        let (session, failing, label) = (session.clone(), session.clone(), self.label.clone());
+        let session = session.clone();
+        let failing = session.clone();
+        let label = self.label.clone();
         let on_error = move |error: cpal::Error| match error.kind() {
             ErrorKind::RealtimeDenied => {}
             ErrorKind::Xrun => failing.note_xrun(),
@@ -322,7 +329,8 @@ pub(crate) fn list() -> Result<Vec<DeviceInfo>, DeviceError> {
                 |error| error.to_string(),
                 |config| format!("{} Hz, {} ch, {}", config.sample_rate(), config.channels(), config.sample_format()),
             );
-            let (name, description) = (name(device), description(device));
+            let name = name(device);
+            let description = description(device);
             DeviceInfo { is_default: default.as_ref() == Some(&name), name, description, is_input, format }
         }));
     }

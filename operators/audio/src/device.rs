@@ -221,7 +221,8 @@ impl Device {
         if should_stop() {
             return Err(stopped_before_start());
         }
-        let (length, feed) = (length(play, capture), self.meter.as_ref().map(Meter::feed).unwrap_or_default());
+        let length = length(play, capture);
+        let feed = self.meter.as_ref().map(Meter::feed).unwrap_or_default();
         let sink = |rate, samples: &[f32]| {
             feed.push(rate, samples);
             if let Some(listener) = &self.listener {

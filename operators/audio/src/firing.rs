@@ -69,7 +69,8 @@ fn run(
     capture: Duration,
     watts: f64,
 ) -> Result<(Vec<Recording>, Cost), DeviceError> {
-    let (start, signal) = (Instant::now(), pulse.signal().clone());
+    let start = Instant::now();
+    let signal = pulse.signal().clone();
     let recording = device.exchange(play, capture, move || signal.interruption().is_some());
     let time = if recording.is_ok() && !device.is_hardware() { length(play, capture) } else { start.elapsed() };
     let cost = cost_until(time, play, watts);

@@ -101,7 +101,8 @@ fn animate(sound: &mut Sound, parts: &Receiver<Sound>, captures: &mut Captures) 
 }
 
 fn graph(samples: &[f32], rate: u32, time: Duration) -> String {
-    let (level, bands) = (level_db(samples), spectrum_db(samples, rate));
+    let level = level_db(samples);
+    let bands = spectrum_db(samples, rate);
     let mut text = String::new();
     for row in (0..ROWS).rev() {
         let bars: String = bands.iter().map(|&band| block(height(band) * ROWS as f32 - row as f32)).collect();
@@ -114,7 +115,8 @@ fn graph(samples: &[f32], rate: u32, time: Duration) -> String {
 fn summary(sound: &Sound) -> String {
     let bars: String = spectrum_db(&sound.samples, sound.rate).iter().map(|&band| block(height(band))).collect();
     let clipped = if sound.samples.iter().any(|sample| sample.abs() >= 0.999) { " clipped" } else { "" };
-    let (seconds, level) = (sound.duration().as_secs_f32(), level_db(&sound.samples));
+    let seconds = sound.duration().as_secs_f32();
+    let level = level_db(&sound.samples);
     format!("{seconds:5.1} s {level:4.0} dB  63 Hz │{bars}│ 16 kHz{clipped}\n")
 }
 

@@ -38,7 +38,8 @@ pub(crate) fn resample(samples: &[f32], step: f64) -> Vec<f32> {
     let padded = [&vec![0.0; half - 1], samples, &vec![0.0; half + 1]].concat();
     let sample_at = |index: usize| {
         let position = index as f64 * step;
-        let (window, phase) = (&padded[position as usize..][..2 * half], position.fract() * phases);
+        let window = &padded[position as usize..][..2 * half];
+        let phase = position.fract() * phases;
         let [before, after] = [0, 1].map(|next| dot(window, &filters[phase as usize + next]));
         before + (after - before) * phase.fract() as f32
     };

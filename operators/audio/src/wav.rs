@@ -121,10 +121,12 @@ fn chunks(file: &[u8]) -> Result<(&[u8], &[u8]), WavError> {
         let needed = start.saturating_add(size);
         file.get(start..needed).ok_or(WavError::Truncated { size: file.len(), needed })
     };
-    let (mut offset, mut format) = (12, None);
+    let mut offset = 12;
+    let mut format = None;
     loop {
         let header = slice(offset, 8)?;
-        let (start, size) = (offset + 8, u32_at(header, 4) as usize);
+        let start = offset + 8;
+        let size = u32_at(header, 4) as usize;
         if header.starts_with(b"data") {
             let is_finalized = (u32_at(file, 4) as usize).saturating_add(8) == file.len();
             let is_streamed = size >= STREAMED_SIZE_MIN || (size == 0 && !is_finalized);
@@ -156,7 +158,9 @@ impl Format {
             40.. => u16_at(chunk, 24),
             _ => return Err(WavError::Header("the fmt chunk is too short")),
         };
-        let (channels, rate, bits) = (usize::from(u16_at(chunk, 2)), u32_at(chunk, 4), u16_at(chunk, 14));
+        let channels = usize::from(u16_at(chunk, 2));
+        let rate = u32_at(chunk, 4);
+        let bits = u16_at(chunk, 14);
         let sample_size = usize::from(bits.div_ceil(8));
         let decode: fn(&[u8]) -> f64 = match (tag, sample_size) {
             (PCM, 1) => |bytes| (f64::from(bytes[0]) - 128.0) / 128.0,

@@ -15,7 +15,8 @@ fn cpu_seconds() -> f64 {
 
 fn main() -> Result<(), String> {
     let network = Network::new(Bowl::built_in())?;
-    let (bowls, mut random) = (network.select(None)?, fastrand::Rng::with_seed(1));
+    let bowls = network.select(None)?;
+    let mut random = fastrand::Rng::with_seed(1);
     println!("audio  CPU time (median of {RUN_COUNT})  times real time");
     for seconds in [1, 3, 10, 60, 120] {
         let audio: Vec<f32> = (0..seconds * RATE_HZ).map(|_| random.f32() - 0.5).collect();

@@ -80,7 +80,8 @@ pub fn measure(config_file: Option<&Path>, ring_seconds: f64) -> Result<(), Fail
 }
 
 fn save(path: &Path, samples: Vec<f32>) -> Result<String, String> {
-    let (summary, content) = (Summary::new(&samples), Sound { rate: RATE_HZ, samples }.to_wav());
+    let summary = Summary::new(&samples);
+    let content = Sound { rate: RATE_HZ, samples }.to_wav();
     File::create_new(path)
         .and_then(|mut file| file.write_all(&content).inspect_err(|_| drop(fs::remove_file(path))))
         .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
@@ -93,7 +94,8 @@ fn save(path: &Path, samples: Vec<f32>) -> Result<String, String> {
 /// The configuration is invalid, or a check has failed.
 pub fn self_test(config_file: Option<&Path>, ring_seconds: f64) -> Result<(), Failure> {
     let Config { settings, directory, .. } = Config::<Settings>::load(KIND, config_file)?;
-    let (device, mut test) = (settings.device(&directory)?, SelfTest::start());
+    let device = settings.device(&directory)?;
+    let mut test = SelfTest::start();
     test.check("models", settings.network(&directory).map(|_| "loaded".to_owned()).map_err(|error| error.to_string()));
     let Some(device) = device else {
         test.check("device", Ok("none is configured; no sound card is tested".to_owned()));

@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn equals_direct_convolution_around_block_boundaries() {
-        let (convolver, mut random) = (Convolver::new(), fastrand::Rng::with_seed(1));
+        let convolver = Convolver::new();
+        let mut random = fastrand::Rng::with_seed(1);
         let lengths = [1, 2, BLOCK_LENGTH - 1, BLOCK_LENGTH, BLOCK_LENGTH + 1, 2 * BLOCK_LENGTH + 7];
         for (audio_length, response_length) in lengths.into_iter().flat_map(|a| lengths.map(|b| (a, b))) {
             let audio: Vec<f32> = (0..audio_length).map(|_| random.f32() - 0.5).collect();
@@ -108,7 +109,8 @@ mod tests {
                 response[delay] += gain;
                 expected[delay..].iter_mut().zip(&audio).for_each(|(sum, sample)| *sum += gain * sample);
             }
-            let (audio, response) = (convolver.transform(&audio, 1.0), convolver.transform(&response, 1.0));
+            let audio = convolver.transform(&audio, 1.0);
+            let response = convolver.transform(&response, 1.0);
             for start in [0, audio_length] {
                 let output = convolver.convolve(&audio, &response, start);
                 assert_eq!(output.len(), expected.len() - start);

@@ -46,7 +46,9 @@ impl Network {
     /// There are no bowls or too many, or a name is empty, too long or used twice.
     pub fn new(bowls: Vec<Bowl>) -> Result<Self, String> {
         limits::check("the number of bowls", bowls.len(), limits::BOWL_COUNT)?;
-        let (convolver, mut names, mut responses) = (Convolver::new(), Vec::new(), Vec::new());
+        let convolver = Convolver::new();
+        let mut names = Vec::new();
+        let mut responses = Vec::new();
         for Bowl { name, response } in bowls {
             limits::check(&format!("the length of the name {name:?}"), name.len(), limits::NAME_SIZE)?;
             if names.contains(&name) {

@@ -71,10 +71,13 @@ pub async fn serve(config_file: Option<&Path>) -> Result<(), Failure> {
     let config = Config::<Settings>::load(KIND, config_file)?;
     let device = config.settings.device(&config.directory)?;
     let (network, physical) = config.settings.network(&config.directory)?;
-    let (network, volume, watts) = (Arc::new(network), config.settings.volume, config.settings.watts);
+    let network = Arc::new(network);
+    let volume = config.settings.volume;
+    let watts = config.settings.watts;
     let kind = if device.is_some() { KIND } else { Kind { hardware_profile: "cpu", ..KIND } };
     let daemon = Daemon::connect(kind, &config).await?;
-    let (artifacts, client) = (daemon.artifacts(), daemon.client.clone());
+    let artifacts = daemon.artifacts();
+    let client = daemon.client.clone();
     if device.is_some() {
         daemon.require_exclusive()?;
         artifacts.check().await?;
@@ -118,7 +121,8 @@ impl Rig for BowlNet {
         };
         result.seconds = sound.samples.len() as f64 / f64::from(sound.rate);
         result.simulated |= !job.has_effects() && bowls.iter().any(|bowl| self.physical.contains_key(bowl));
-        let (network, audio) = (self.network.clone(), compute(move || sound.resample(RATE_HZ).samples).await?);
+        let network = self.network.clone();
+        let audio = compute(move || sound.resample(RATE_HZ).samples).await?;
         let audio = Arc::new(audio);
         let mut found = self.play(job, audio.clone(), &bowls).await?;
         let modelled: Vec<usize> = bowls.iter().copied().filter(|bowl| !found.contains_key(bowl)).collect();

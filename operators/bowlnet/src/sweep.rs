@@ -36,7 +36,8 @@ pub(crate) struct Measured {
 impl Sweep {
     pub(crate) fn new(amplitude: f64) -> Self {
         let (low_hz, high_hz) = limits::MODE_HZ.into_inner();
-        let (low, growth) = (low_hz / RATE as f64, libm::log(high_hz / low_hz) / LENGTH as f64);
+        let low = low_hz / RATE as f64;
+        let growth = libm::log(high_hz / low_hz) / LENGTH as f64;
         let sample = |index: usize| {
             let frequency = low * libm::exp(growth * index as f64);
             let fade = libm::sin(FRAC_PI_2 * index.min(LENGTH - index).min(FADE_LENGTH) as f64 / FADE_LENGTH as f64);
@@ -58,7 +59,8 @@ impl Sweep {
         if floor >= loudest * FLOOR_SHARE_MAX {
             return Err(format!("{}; if the bowl was still ringing, raise --ring-seconds", Flag::Weak));
         }
-        let (onset_level, end_power) = (peak(whole) / 10.0, (3.0 * floor).max(loudest * END_SHARE_MIN));
+        let onset_level = peak(whole) / 10.0;
+        let end_power = (3.0 * floor).max(loudest * END_SHARE_MIN);
         let onset = whole.iter().take_while(|sample| sample.abs() < onset_level).count();
         let ringing = &whole[onset.saturating_sub(PRE_ROLL_LENGTH)..];
         let last_block = ringing.chunks_exact(BLOCK_LENGTH).rposition(|block| power(block) > end_power).unwrap_or(0);

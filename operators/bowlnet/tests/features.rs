@@ -61,7 +61,8 @@ fn a_response_of_one_sample_does_not_ring() {
 
 #[test]
 fn features_do_not_depend_on_the_other_bowls() {
-    let (network, audio) = (Network::new(Bowl::built_in()).unwrap(), noise(RATE / 2));
+    let network = Network::new(Bowl::built_in()).unwrap();
+    let audio = noise(RATE / 2);
     let alone = Network::new(Bowl::built_in().split_off(7)).unwrap();
     assert_eq!(network.analyze(&audio, &[6, 7])[1..], alone.analyze(&audio, &[0]));
 }

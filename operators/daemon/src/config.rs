@@ -178,7 +178,8 @@ impl<S> Config<S> {
     }
 
     pub(crate) fn credentials(&self) -> Result<Credentials, ConfigError> {
-        let (token_file, ca_file) = (self.token_file.as_deref(), self.ca_file.as_deref());
+        let token_file = self.token_file.as_deref();
+        let ca_file = self.ca_file.as_deref();
         Access { token: self.token.as_ref(), token_file, ca_file }.credentials()
     }
 
@@ -210,8 +211,9 @@ impl<S> Config<S> {
     /// A function that adds the configured provenance to a result. Calibration and instrument are only added if
     /// `has_effects`, since a simulation used neither.
     pub(crate) fn provenance(&self) -> impl Fn(NewEvent, bool) -> NewEvent + Send + Sync + use<S> {
-        let (calibration, instrument, commit) =
-            (self.calibration.clone(), self.instrument.clone(), self.commit.clone());
+        let calibration = self.calibration.clone();
+        let instrument = self.instrument.clone();
+        let commit = self.commit.clone();
         move |result, has_effects| {
             let result = calibration.iter().filter(|_| has_effects).fold(result, NewEvent::calibration);
             let result = instrument.iter().filter(|_| has_effects).fold(result, NewEvent::instrument);

@@ -68,14 +68,16 @@ impl Daemon {
     /// # Errors
     /// The credentials are missing or rejected, no server is reachable, or the queue does not exist.
     pub async fn connect<S: 'static>(kind: Kind, config: &Config<S>) -> Result<Self, Failure> {
-        let (registration, mut options) = (config.registration(kind), config.options(kind, Metrics::new()));
+        let registration = config.registration(kind);
+        let mut options = config.options(kind, Metrics::new());
         let admin = config.admin_keys().bind(options.metrics.clone()).await?;
         let mut connection = Options::new(config.servers.clone(), "");
         connection.client_name = format!("{}-operator/{}", kind.operator_type, env!("CARGO_PKG_VERSION"));
         let client = Client::connect_with(connection, config.credentials()?).await?;
         let queue = client.describe_topic(&options.jobs_topic).await?;
         options.results_topic.clone_from(&queue.results_topic);
-        let (replays, provenance) = (config.replays.into(), Box::new(config.provenance()));
+        let replays = config.replays.into();
+        let provenance = Box::new(config.provenance());
         Ok(Self { client, queue, registration, options, replays, provenance, admin })
     }
 
@@ -107,7 +109,8 @@ impl Daemon {
         let shutdown = signals.wait();
         let address = admin.as_ref().map(|admin| admin.address.to_string());
         let ready = json!({ "ready": true, "operator": registration.operator_id, "admin": address });
-        let (_admin, metrics) = (admin.map(|admin| tokio::spawn(admin.serve())), options.metrics.clone());
+        let _admin = admin.map(|admin| tokio::spawn(admin.serve()));
+        let metrics = options.metrics.clone();
         let mut running =
             pin!(run_rig(&client, registration, options, Configured { rig, replays, provenance }, shutdown));
         tokio::select! {

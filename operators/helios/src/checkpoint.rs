@@ -122,7 +122,8 @@ impl Store {
 
     /// Stores the cells in which `grid` differs from `base`.
     pub(crate) async fn write_changes(&self, grid: &Grid, base: &Grid) -> Result<Artifact, AttemptError> {
-        let (grid, base) = (grid.clone(), base.clone());
+        let grid = grid.clone();
+        let base = base.clone();
         self.write(&blocking(move || npy::encode_changes(&grid.changes_since(&base))).await?).await
     }
 

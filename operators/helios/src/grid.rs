@@ -70,7 +70,8 @@ impl Grid {
     /// # Errors
     /// It does not fit.
     pub fn paste(&mut self, row: usize, column: usize, patch: &Self) -> Result<(), String> {
-        let ([row_count, column_count], [height, width]) = (self.shape(), patch.shape());
+        let [row_count, column_count] = self.shape();
+        let [height, width] = patch.shape();
         if row.saturating_add(height) > row_count || column.saturating_add(width) > column_count {
             return Err(format!(
                 "{height} x {width} at row {row}, column {column} is outside the state of {row_count} x {column_count}"
@@ -98,7 +99,8 @@ impl Grid {
 
     /// The inverse of [`Self::changes_since`].
     pub(crate) fn apply(&mut self, changes: &[Change]) -> Result<(), String> {
-        let (cell_count, [_, column_count]) = (self.cell_count(), self.shape());
+        let cell_count = self.cell_count();
+        let [_, column_count] = self.shape();
         for &(index, value) in changes {
             let index = index as usize;
             if index >= cell_count || !value.is_finite() {

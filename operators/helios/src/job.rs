@@ -159,7 +159,8 @@ impl Payload {
             ("boundary_value", self.boundary_value.is_some()),
         ];
         refuse(&full_fields, "a delta takes it from `base`; to change it, submit a full job")?;
-        let (patches, cells) = (self.patches.unwrap_or_default(), self.cells.unwrap_or_default());
+        let patches = self.patches.unwrap_or_default();
+        let cells = self.cells.unwrap_or_default();
         for (field, count, limit) in
             [("patches", patches.len(), PATCH_COUNT_MAX), ("cells", cells.len(), CHANGED_CELL_COUNT_MAX)]
         {

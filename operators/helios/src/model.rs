@@ -79,7 +79,8 @@ impl Model {
             Kernel::Heat { .. } => 5,
             Kernel::Stencil { weights } => weights.iter().map(Vec::len).sum(),
         };
-        let (cell_count, steps) = (state.cell_count(), self.steps);
+        let cell_count = state.cell_count();
+        let steps = self.steps;
         let work = cell_count as u64 * u64::from(steps) * weight_count as u64;
         if work <= WORK_MAX {
             return Ok(());
@@ -108,8 +109,11 @@ impl Kernel {
         let shifted = |row: usize, column: usize| &source[row * stride + column..][..count];
         match self {
             &Self::Heat { alpha } => {
-                let (up, down) = (shifted(0, 1), shifted(2, 1));
-                let (left, centre, right) = (shifted(1, 0), shifted(1, 1), shifted(1, 2));
+                let up = shifted(0, 1);
+                let down = shifted(2, 1);
+                let left = shifted(1, 0);
+                let centre = shifted(1, 1);
+                let right = shifted(1, 2);
                 for at in 0..count {
                     let neighbours = (up[at] + down[at]) + (left[at] + right[at]);
                     cells[at] = centre[at] + alpha * (neighbours - 4.0 * centre[at]);

@@ -63,11 +63,13 @@ impl<'a> Array<'a> {
             return Err(format!("has shape {:?}, must have 2 dimensions", self.shape));
         };
         check_shape(row_count, column_count)?;
-        let (size, expected) = (self.elements.len(), row_count * column_count * SIZE);
+        let size = self.elements.len();
+        let expected = row_count * column_count * SIZE;
         if size != expected {
             return Err(format!("has {size} bytes of data, its shape and dtype need {expected}"));
         }
-        let (elements, is_big_endian) = (self.elements.as_chunks::<SIZE>().0, self.dtype.starts_with('>'));
+        let elements = self.elements.as_chunks::<SIZE>().0;
+        let is_big_endian = self.dtype.starts_with('>');
         let (row_stride, column_stride) = if self.is_fortran_order { (1, row_count) } else { (column_count, 1) };
         let cell = |row: usize, column: usize| {
             let mut bytes = elements[row * row_stride + column * column_stride];

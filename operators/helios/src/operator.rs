@@ -94,7 +94,8 @@ pub struct Helios {
 
 impl Rig for Helios {
     async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
-        let (event, started) = (job.event(), Instant::now());
+        let event = job.event();
+        let started = Instant::now();
         // A replayed job has the time of the original.
         let queued_ms = if job.is_replay() { 0 } else { now_ms().saturating_sub(event.time_ms) };
         let queued = Duration::from_millis(queued_ms);
@@ -106,7 +107,8 @@ impl Rig for Helios {
         };
         let latency = queued + started.elapsed();
         let error = deadline.filter(|_| answer.is_none()).map(|deadline| {
-            let (deadline_ms, latency_ms) = (deadline.as_millis(), latency.as_millis());
+            let deadline_ms = deadline.as_millis();
+            let latency_ms = latency.as_millis();
             format!("DEADLINE_EXCEEDED: cannot finish within {deadline_ms} ms; stopped after {latency_ms} ms, {queued_ms} of them in the queue")
         });
         let deadline_met = deadline.map(|deadline| answer.is_some() && latency <= deadline);
@@ -146,9 +148,11 @@ impl Helios {
     async fn delta(&self, delta: Delta, due: Option<Instant>) -> Result<Option<Answer>, AttemptError> {
         let (base, is_cached) = self.store.load(&delta.base).await?;
         let changes_only = delta.changes_only;
-        let (input, old) = (self.patched(base.solution.input.clone(), delta).await?, base.clone());
+        let input = self.patched(base.solution.input.clone(), delta).await?;
+        let old = base.clone();
         let Some(computed) = compute(due, move |pace| old.solution.delta(input, pace)).await? else { return Ok(None) };
-        let (new, old) = (&computed.solution, &base.solution);
+        let new = &computed.solution;
+        let old = &base.solution;
         let input = [&base.input[..], &[self.store.write_changes(&new.input, &old.input).await?]].concat();
         let output = match changes_only {
             true => [&base.output[..], &[self.store.write_changes(&new.output, &old.output).await?]].concat(),
@@ -195,14 +199,16 @@ impl Helios {
         output: Vec<Artifact>,
     ) -> Result<Answer, AttemptError> {
         let Computed { solution, share, duration } = computed;
-        let (changes, grid) = (output.last().cloned(), solution.output.clone());
+        let changes = output.last().cloned();
+        let grid = solution.output.clone();
         let (input, output) = tokio::try_join!(
             self.store.keep_or_flatten(input, &solution.input),
             self.store.keep_or_flatten(output, &grid)
         )?;
         let checkpoint = Arc::new(Checkpoint { solution, input, output });
         let manifest = self.store.save(&checkpoint).await?;
-        let (shape, is_small) = (grid.shape(), grid.cell_count() <= INLINE_CELL_COUNT_MAX);
+        let shape = grid.shape();
+        let is_small = grid.cell_count() <= INLINE_CELL_COUNT_MAX;
         let values = is_small.then(|| grid.rows().map(<[f64]>::to_vec).collect());
         let whole = &checkpoint.output[0];
         let (output, sha256) = match &changes {
@@ -247,7 +253,8 @@ async fn compute(
     due: Option<Instant>,
     work: impl FnOnce(&mut Pace) -> Result<(Solution, f64), Stop> + Send + 'static,
 ) -> Result<Option<Computed>, JobError> {
-    let (started, cancel) = (Instant::now(), CancelOnDrop(Arc::default()));
+    let started = Instant::now();
+    let cancel = CancelOnDrop(Arc::default());
     let mut pace = Pace::new(due.map(|due| due.saturating_duration_since(started)), cancel.0.clone());
     match blocking(move || work(&mut pace)).await? {
         Ok((solution, share)) => Ok(Some(Computed { solution, share, duration: started.elapsed() })),

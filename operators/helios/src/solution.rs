@@ -66,7 +66,8 @@ impl Solution {
         let [height, width] = input.shape().map(|size| size.div_ceil(TILES_PER_SIDE));
         let mut tiles = BTreeMap::new();
         for (index, _) in input.changes_since(&self.input) {
-            let (row, column) = (index as usize / column_count, index as usize % column_count);
+            let row = index as usize / column_count;
+            let column = index as usize % column_count;
             let cell = [row..row + 1, column..column + 1];
             tiles.entry((row / height, column / width)).and_modify(|tile| *tile = union(tile, &cell)).or_insert(cell);
         }
@@ -178,7 +179,8 @@ mod tests {
         let mut full = pace();
         let base = Solution::full(heat(10), constant(200, 200, 1.0), &mut full).unwrap();
         let measure = |side: usize, corners: &[(usize, usize)]| {
-            let (mut input, mut pace) = (base.input.clone(), pace());
+            let mut input = base.input.clone();
+            let mut pace = pace();
             for &(row, column) in corners {
                 input.paste(row, column, &constant(side, side, 2.0)).unwrap();
             }

@@ -28,9 +28,12 @@ struct Axis {
 
 impl Axis {
     fn new(model: &Model, size: usize, radius: usize, changed: &Range<usize>) -> Self {
-        let (size, radius, boundary) = (size as isize, radius as isize, model.boundary);
+        let size = size as isize;
+        let radius = radius as isize;
+        let boundary = model.boundary;
         let reach = radius * model.steps as isize;
-        let (start, end) = (changed.start as isize - reach, changed.end as isize + reach);
+        let start = changed.start as isize - reach;
+        let end = changed.end as isize + reach;
         let (affected, is_clipped) = match boundary {
             Boundary::Periodic if end - start + 2 * reach < size => (start..end, false),
             Boundary::Periodic => (0..size, true),
@@ -42,7 +45,8 @@ impl Axis {
     /// The positions to compute in a step that `steps_left` more will follow.
     fn span(&self, steps_left: u32) -> Range<isize> {
         let margin = self.radius * steps_left as isize;
-        let (start, end) = (self.affected.start - margin, self.affected.end + margin);
+        let start = self.affected.start - margin;
+        let end = self.affected.end + margin;
         if self.is_clipped { start.max(0)..end.min(self.size) } else { start..end }
     }
 
@@ -102,8 +106,10 @@ impl<'a> Window<'a> {
         pace: &mut Pace,
     ) -> Result<(), Stop> {
         let Self { model, rows, columns } = self;
-        let (buffer_rows, buffer_columns) = (rows.buffer(model.steps), columns.buffer(model.steps));
-        let (ghost_rows, ghost_columns) = (rows.ghosts(&buffer_rows), columns.ghosts(&buffer_columns));
+        let buffer_rows = rows.buffer(model.steps);
+        let buffer_columns = columns.buffer(model.steps);
+        let ghost_rows = rows.ghosts(&buffer_rows);
+        let ghost_columns = columns.ghosts(&buffer_columns);
         let stride = buffer_columns.len();
         let offset = |row: isize, column: isize| {
             (row - buffer_rows.start) as usize * stride + (column - buffer_columns.start) as usize
@@ -130,7 +136,8 @@ impl<'a> Window<'a> {
 
         let indices: Vec<usize> = columns.affected.clone().filter_map(|column| columns.index(column)).collect();
         for (row, index) in rows.affected.clone().filter_map(|row| Some((row, rows.index(row)?))) {
-            let (cells, is_written) = (output.row_mut(index), &mut is_written[index * columns.size as usize..]);
+            let cells = output.row_mut(index);
+            let is_written = &mut is_written[index * columns.size as usize..];
             for (&column, &value) in indices.iter().zip(&current[offset(row, columns.affected.start)..]) {
                 if !value.is_finite() {
                     return Err(Stop::Diverged);

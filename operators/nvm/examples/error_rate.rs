@@ -23,11 +23,16 @@ fn main() {
     println!("profile,snr_db,frames,decoded,wrong,bit_error_rate,frame_seconds");
     for (name, profile) in [("cable", Profile::Cable), ("near", Profile::Near), ("room", Profile::Room)] {
         for &snr_db in &args.snr {
-            let (mut decoded_count, mut wrong_count, mut rates, mut seconds) = (0, 0, Vec::new(), 0.0);
+            let mut decoded_count = 0;
+            let mut wrong_count = 0;
+            let mut rates = Vec::new();
+            let mut seconds = 0.0;
             let mut random = fastrand::Rng::with_seed(1);
             for _ in 0..args.frames {
                 let payload: Vec<u8> = (0..PAYLOAD_SIZE).map(|_| random.u8(..)).collect();
-                let (delay, skew_ppm, seed) = (0.1 * random.f64(), 200.0 * random.f64() - 100.0, random.u64(..));
+                let delay = 0.1 * random.f64();
+                let skew_ppm = 200.0 * random.f64() - 100.0;
+                let seed = random.u64(..);
                 let sent = transmit(profile, &payload);
                 let sound = Sound { rate: SAMPLE_RATE, samples: sent.samples.clone() };
                 seconds = sound.duration().as_secs_f64();

@@ -61,11 +61,14 @@ struct Spent {
 /// The configuration is invalid, the bus rejects the daemon, or its queue is missing or not exclusive.
 pub async fn serve(config_file: Option<&Path>, show: bool) -> Result<(), Failure> {
     let config = Config::<Settings>::load(KIND, config_file)?;
-    let (watts, is_simulator) = (config.settings.watts, matches!(config.settings.device, DeviceConfig::Room { .. }));
+    let watts = config.settings.watts;
+    let is_simulator = matches!(config.settings.device, DeviceConfig::Room { .. });
     let device = config.settings.device(&config.directory)?.with_show(show);
     let daemon = Daemon::connect(KIND, &config).await?;
     daemon.require_exclusive()?;
-    let (artifacts, client, topic) = (daemon.artifacts(), daemon.client.clone(), &daemon.queue.topic);
+    let artifacts = daemon.artifacts();
+    let client = daemon.client.clone();
+    let topic = &daemon.queue.topic;
     artifacts.check().await?;
     let streams_topic = format!("{}.streams", topic.strip_suffix(".jobs").unwrap_or(topic));
     let streams = OpenStreams::default();

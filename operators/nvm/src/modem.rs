@@ -150,7 +150,8 @@ pub fn transmit(profile: Profile, payload: &[u8]) -> Transmission {
     assert!(payload.len() <= PAYLOAD_SIZE_MAX);
     let format = profile.format();
     let coded = coding::encode(payload, format.symbol_count(payload.len()) * format.symbol_size(), format.parity_size);
-    let (chirp, gap) = (sync::chirp(), vec![0.0; format.prefix_length]);
+    let chirp = sync::chirp();
+    let gap = vec![0.0; format.prefix_length];
     let samples = [&chirp[..], &gap, &ofdm::modulate(format, &coded), &gap, &chirp].concat();
     Transmission { samples, coded }
 }

@@ -56,7 +56,9 @@ fn part(capture: &[f32], range: Range<usize>) -> &[f32] {
 
 /// The start of the stretch whose power exceeds `threshold` by the most energy (Page's cumulative sum).
 fn onset(samples: &[f32], threshold: f64) -> usize {
-    let (mut start, mut sum, mut best) = (0, 0.0, (0, 0.0));
+    let mut start = 0;
+    let mut sum = 0.0;
+    let mut best = (0, 0.0);
     for (index, sample) in samples.iter().enumerate() {
         sum += f64::from(*sample).powi(2) - threshold;
         if sum <= 0.0 {
@@ -133,7 +135,8 @@ pub(crate) fn measure(played: &[f32], capture: &[f32]) -> Response {
     let silence = silence_before(capture, arrival);
     let heard = part(capture, arrival.saturating_sub(GUARD_LENGTH)..capture.len());
     let noise = band_energies(silence).map(|energy| energy * heard.len() as f64 / silence.len().max(1) as f64);
-    let (input, output) = (band_energies(played), band_energies(heard));
+    let input = band_energies(played);
+    let output = band_energies(heard);
     let band = |index: usize| Band {
         center_hz: OCTAVE_CENTERS_HZ[index],
         gain_db: (is_heard && output[index] > 2.0 * noise[index])
@@ -166,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_known_filter_delay_and_noise_are_measured() {
-        let (played, mut capture) = (noise(1, 0.5, 48_000), noise(2, 0.01, 60_000));
+        let played = noise(1, 0.5, 48_000);
+        let mut capture = noise(2, 0.01, 60_000);
         for (index, sample) in played.iter().enumerate() {
             capture[LEAD_LENGTH + 960 + index] -= 0.4 * sample;
             capture[LEAD_LENGTH + 961 + index] -= 0.2 * sample;

@@ -15,7 +15,8 @@ pub(crate) fn argmax(values: impl Iterator<Item = f32>) -> usize {
 /// The unnormalised spectrum of `samples`, padded with zeros to `length`.
 pub(crate) fn spectrum(planner: &mut RealFftPlanner<f32>, samples: &[f32], length: usize) -> Vec<Complex32> {
     let fft = planner.plan_fft_forward(length);
-    let (mut padded, mut spectrum) = (fft.make_input_vec(), fft.make_output_vec());
+    let mut padded = fft.make_input_vec();
+    let mut spectrum = fft.make_output_vec();
     padded[..samples.len()].copy_from_slice(samples);
     fft.process(&mut padded, &mut spectrum).expect("the plan sized the buffers");
     spectrum

@@ -52,7 +52,8 @@ impl LiveStream {
         // The time tells apart the captures of a job that fires again.
         let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let id = format!("job-{offset}-{time_ms}");
-        let ((listener, parts), (has_gap, outcome)) = (mpsc::unbounded_channel(), oneshot::channel());
+        let (listener, parts) = mpsc::unbounded_channel();
+        let (has_gap, outcome) = oneshot::channel();
         let scope = JobScope::current();
         let open = open.0.subscribe();
         let task = tokio::spawn(async move {
@@ -96,7 +97,8 @@ async fn write(
         headers.push(("simulated".to_owned(), "true".to_owned()));
     }
     let mut writer = client.begin_stream(topic, id, StreamOptions { schema: CHUNK_SCHEMA.to_owned(), headers }).await?;
-    let (chunk_length, mut is_last) = (rate as usize / CHUNKS_PER_SECOND, false);
+    let chunk_length = rate as usize / CHUNKS_PER_SECOND;
+    let mut is_last = false;
     while !is_last {
         match parts.recv().await {
             Some(part) => pending.extend(part.samples),

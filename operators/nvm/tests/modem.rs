@@ -35,7 +35,8 @@ fn a_clean_channel_has_no_bit_errors_at_any_size() {
 fn each_profile_decodes_at_10_db_in_its_channel_and_measures_the_skew() {
     for profile in PROFILES {
         for (seed, skew_ppm) in [(1, -800.0), (2, -40.0), (3, 100.0), (4, 800.0)] {
-            let (payload, room) = (random_bytes(seed, 512), Room { snr_db: 10.0, skew_ppm, seed, ..profile.channel() });
+            let payload = random_bytes(seed, 512);
+            let room = Room { snr_db: 10.0, skew_ppm, seed, ..profile.channel() };
             let heard = receive(profile, &capture(profile, &payload, room)).unwrap();
             assert!((heard.clock_skew_ppm - skew_ppm).abs() < 5.0, "{profile:?}: {}", heard.clock_skew_ppm);
             assert_eq!(payload_of(Some(heard)), Some(payload), "{profile:?}, seed {seed}");

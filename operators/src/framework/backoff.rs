@@ -43,7 +43,8 @@ impl Backoff {
     /// A random delay of 75 to 100 % of [`Backoff::delay_max`].
     #[must_use]
     pub fn delay(self, attempt: u32) -> Duration {
-        let (max, random) = (self.delay_max(attempt), Uuid::new_v4().as_bytes()[0]);
+        let max = self.delay_max(attempt);
+        let random = Uuid::new_v4().as_bytes()[0];
         max - max / 1_024 * u32::from(random)
     }
 

@@ -70,7 +70,8 @@ impl Batching {
 
     /// The number of jobs in `parallelism` full batches.
     pub(super) fn job_count(self, parallelism: u32) -> Result<u32, ConfigError> {
-        let (size, size_max) = (self.size, JOB_COUNT_MAX / parallelism.max(1));
+        let size = self.size;
+        let size_max = JOB_COUNT_MAX / parallelism.max(1);
         if !(1..=size_max).contains(&size) {
             let reason = format!("is {size}, must be 1 to {size_max} with a parallelism of {parallelism}");
             return Err(ConfigError::new("batch_size", reason));
@@ -111,7 +112,8 @@ impl<'a> BatchJob<'a> {
 
 /// Calls the operator. On success there is exactly one result for each job.
 async fn call(operator: &impl BatchOperator, jobs: &[Job]) -> BatchResults {
-    let (batch, count): (Vec<_>, _) = (jobs.iter().map(BatchJob).collect(), jobs.len());
+    let batch: Vec<_> = jobs.iter().map(BatchJob).collect();
+    let count = jobs.len();
     let results =
         catch_panic(&jobs[0].event, async { within(operator.job_timeout(), operator.run(&batch)).await }).await?;
     if results.len() != count {
@@ -131,7 +133,8 @@ impl<O: BatchOperator> Handler<Job> for BatchHandler<O> {
         let [first, _, ..] = jobs else { return None };
         let results = call(&self.0, jobs).await;
         if let Err(error) = &results {
-            let (topic, count) = (&*first.event.topic, jobs.len());
+            let topic = &*first.event.topic;
+            let count = jobs.len();
             tracing::warn!(topic, count, "a batch failed; running its jobs one at a time");
             tracing::debug!(%error, "the batch's error");
         }

@@ -36,7 +36,8 @@ pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
     leases: Vec<L>,
     mut stop: watch::Receiver<Stop>,
 ) -> Result<(), Error> {
-    let (operator, alone) = (&*operator, &Mutex::new(()));
+    let operator = &*operator;
+    let alone = &Mutex::new(());
     // A batch never mixes live and replayed jobs.
     let scope = leases.first().and_then(L::replay).map_or(JobScope::Live, Replay::scope);
     // The call goes on for as long as any job waits for it.
@@ -82,7 +83,9 @@ async fn run_job<O: Handler<L>, L: Lease>(
         () = lease.lost() => Err(JobEnd::Lost),
     };
     let job = lease.job();
-    let (topic, partition, offset) = (&*job.topic, job.partition, job.offset);
+    let topic = &*job.topic;
+    let partition = job.partition;
+    let offset = job.offset;
     let attempt = lease.attempt();
     let (end, fatal) = match outcome {
         Err(JobEnd::Lost) => (JobEnd::Lost, None),

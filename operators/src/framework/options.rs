@@ -76,7 +76,8 @@ impl RunOptions {
             ));
         }
         let lease_ms = self.lease.as_millis();
-        let (min, max) = (limits::LEASE_MS_MIN, limits::LEASE_MS_MAX);
+        let min = limits::LEASE_MS_MIN;
+        let max = limits::LEASE_MS_MAX;
         if !(u128::from(min)..=u128::from(max)).contains(&lease_ms) {
             return Err(ConfigError::new("lease_ms", format!("is {lease_ms}, must be {min} to {max}")));
         }

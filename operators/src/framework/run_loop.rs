@@ -51,7 +51,9 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     registration.resource_limits.get_or_insert_default().max_parallel_jobs = job_count_max;
     let mut shutdown = pin!(shutdown.fuse());
 
-    let (bus, operator, options) = (Arc::new(bus), Arc::new(operator), Arc::new(options));
+    let bus = Arc::new(bus);
+    let operator = Arc::new(operator);
+    let options = Arc::new(options);
     let start = async {
         bus.check_topic(&options.jobs_topic).await?;
         bus.check_worker(&options.jobs_topic, &options.group).await?;
@@ -74,7 +76,8 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
         registered_at: Instant::now(),
     };
     let batches = stream::unfold(leasing, |mut leasing| async move { Some((leasing.next().await, leasing)) }).boxed();
-    let (parallelism, drain) = (options.parallelism as usize, options.drain);
+    let parallelism = options.parallelism as usize;
+    let drain = options.drain;
     let signals = shutdown.into_stream().map(|()| Stop::End);
     let result = run_tasks(&mut Batches { batches, operator, options, version_pin }, parallelism, drain, signals).await;
     // Deregistering counts open leases as failed attempts, so unstarted jobs must be returned first.

@@ -85,7 +85,9 @@ pub async fn run_tasks<T: Send + 'static, E>(
     drain: Duration,
     signals: impl Stream<Item = Stop>,
 ) -> Result<(), E> {
-    let (mut tasks, stop, mut signals) = (JoinSet::new(), watch::Sender::new(Stop::No), pin!(signals.fuse()));
+    let mut tasks = JoinSet::new();
+    let stop = watch::Sender::new(Stop::No);
+    let mut signals = pin!(signals.fuse());
     let mut result = Ok(());
     while result.is_ok() {
         tokio::select! {
@@ -99,7 +101,9 @@ pub async fn run_tasks<T: Send + 'static, E>(
             },
         }
     }
-    let (mut closing, mut is_closed, mut drain) = (source.close(), false, pin!(sleep(drain)));
+    let mut closing = source.close();
+    let mut is_closed = false;
+    let mut drain = pin!(sleep(drain));
     while !is_closed || !tasks.is_empty() {
         let is_draining = *stop.borrow() == Stop::No;
         tokio::select! {

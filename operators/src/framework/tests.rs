@@ -411,7 +411,8 @@ async fn shutdown_drains_running_jobs_before_deregistering() {
     harness.job(0, "wait");
     harness.started.recv().await;
     let release = std::mem::replace(&mut harness.release, watch::Sender::new(false));
-    let (mut ends, mut announced) = (harness.ends, harness.announced);
+    let mut ends = harness.ends;
+    let mut announced = harness.announced;
     harness.shutdown.send(()).unwrap();
     // The queue is dropped, so leasing has stopped.
     harness.script.closed().await;
@@ -432,7 +433,8 @@ async fn shutdown_returns_jobs_that_outlast_the_drain_time() {
     harness.job(0, "wait");
     harness.started.recv().await;
     let started = tokio::time::Instant::now();
-    let (mut ends, script) = (harness.ends, harness.script.clone());
+    let mut ends = harness.ends;
+    let script = harness.script.clone();
     harness.shutdown.send(()).unwrap();
     harness.running.await.unwrap().unwrap();
     let nacked = End::Nacked(Duration::ZERO, "its operator stopped".into());

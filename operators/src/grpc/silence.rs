@@ -68,7 +68,8 @@ impl SilenceCall {
             },
             None => Ok(Bytes::new()),
         };
-        let (path, message) = (self.name.to_string(), message.map_err(|error| CallError::Failed(error.to_string()))?);
+        let path = self.name.to_string();
+        let message = message.map_err(|error| CallError::Failed(error.to_string()))?;
         let response = service.call(&path, headers.clone(), &message, Duration::MAX, RESPONSE_SIZE_MAX, None).await?;
         if !response.is_empty()
             && let Ok(method) = self.describe(service, headers).await

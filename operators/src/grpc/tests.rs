@@ -191,7 +191,8 @@ impl Worker {
 
     fn on(listener: TcpListener, reflection: Reflection, mut server: Server) -> Self {
         let state = Arc::new(State::default());
-        let (distill, check) = (Distill(state.clone()), Check(state.clone()));
+        let distill = Distill(state.clone());
+        let check = Check(state.clone());
         let routes = Routes::from(
             Router::new()
                 .route(
@@ -455,7 +456,9 @@ async fn jobs_are_postponed_while_the_service_is_unreachable() {
 async fn a_job_is_postponed_when_the_connection_drops() {
     let worker = Worker::start(Reflection::V1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (front, target, state) = (listener.local_addr().unwrap(), worker.address, worker.state.clone());
+    let front = listener.local_addr().unwrap();
+    let target = worker.address;
+    let state = worker.state.clone();
     // A proxy that drops the connection as soon as a job arrives.
     let proxy = tokio::spawn(async move {
         loop {
@@ -515,7 +518,8 @@ async fn tls_verifies_the_ca_and_header_files_are_reread() {
     let (directory, identity) = certificate();
     let server = Server::builder().tls_config(ServerTlsConfig::new().identity(identity)).unwrap();
     let worker = Worker::on(TcpListener::bind("127.0.0.1:0").await.unwrap(), Reflection::V1, server);
-    let (ca, secret) = (directory.path().join("ca.pem"), directory.path().join("secret"));
+    let ca = directory.path().join("ca.pem");
+    let secret = directory.path().join("secret");
     std::fs::write(&secret, "Bearer first\n").unwrap();
     let files = format!("worker_ca_file = {ca:?}\nheader_files = {{ authorization = {secret:?} }}");
     let mut trusting = config(worker.address, &format!("method = \"genesis.v1.Distiller/Distill\"\n{files}"));
@@ -537,7 +541,8 @@ async fn tls_verifies_the_ca_and_header_files_are_reread() {
 async fn a_rejected_credential_is_an_outage_unless_its_status_is_final() {
     let worker = Worker::start(Reflection::V1).await;
     for (status, name) in [(Code::Unauthenticated, "UNAUTHENTICATED"), (Code::PermissionDenied, "PERMISSION_DENIED")] {
-        let (payload, waiting) = (json!({"status": status as i32}), operator(worker.address, ""));
+        let payload = json!({"status": status as i32});
+        let waiting = operator(worker.address, "");
         let ended = waiting.dispatch(&job(&payload), 1, None).await;
         assert!(matches!(ended, Err(AttemptError::Postponed { .. })), "{name}: {ended:?}");
         assert!(waiting.metrics.text().contains("credential_rejected 1"));
@@ -628,7 +633,8 @@ async fn the_silence_method_is_checked_at_startup_and_must_answer_ok() {
     let worker = Worker::start(Reflection::V1).await;
     let with_hook = async |method: &str, body: &str| {
         let mut shim = operator(worker.address, "headers.key = 'k'").worker;
-        let (silence_method, silence_body) = (Some(format!("genesis.v1.Distiller/{method}")), Some(body.to_owned()));
+        let silence_method = Some(format!("genesis.v1.Distiller/{method}"));
+        let silence_body = Some(body.to_owned());
         shim.set_hook(&RigKeys { silence_method, silence_body, ..RigKeys::default() }).await.map(|()| shim)
     };
     assert_eq!(with_hook("Stop", "{}").await.err().unwrap().key, "silence_method");

@@ -186,7 +186,8 @@ async fn read(response: Response, size_max: usize, final_statuses: &[FinalStatus
     if data.len() < PREFIX_SIZE {
         return Err(failed("the worker's response has no message".to_owned()));
     }
-    let (compressed, size) = (data.get_u8(), data.get_u32());
+    let compressed = data.get_u8();
+    let size = data.get_u32();
     let encoding = head.headers.get(ENCODING).and_then(|encoding| encoding.to_str().ok());
     match (compressed, encoding) {
         _ if size as usize != data.len() => Err(failed("the worker's response is not exactly one message".to_owned())),

@@ -168,7 +168,8 @@ impl GrpcWorker {
             return None;
         }
         let headers = self.headers.fixed().ok()?;
-        let (mut pool, mut missing) = (method.pool().clone(), method.missing_types.clone());
+        let mut pool = method.pool().clone();
+        let mut missing = method.missing_types.clone();
         if missing.len() > TYPE_COUNT_MAX {
             missing.clear();
         }
@@ -253,7 +254,8 @@ impl Worker for GrpcWorker {
         let client = ReloadingClient::new(config, customize)?;
         let headers = Headers::new(config)?;
         headers.fixed()?;
-        let (name, payload) = (config.method()?, config.call.payload.unwrap_or_default());
+        let name = config.method()?;
+        let payload = config.call.payload.unwrap_or_default();
         let mut cache = Cache::default();
         let source = match (&config.call.method, &config.call.descriptor_file) {
             (None, _) => Source::BuiltIn,

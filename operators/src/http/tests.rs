@@ -427,7 +427,8 @@ async fn a_rejected_credential_is_an_outage() {
 
 #[tokio::test]
 async fn work_resumes_when_the_credential_file_is_renewed() {
-    let (worker, file) = (Worker::start().await, tempfile::NamedTempFile::new().unwrap());
+    let worker = Worker::start().await;
+    let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "expired").unwrap();
     let operator = operator(&worker.url, &format!("header_files = {{ authorization = {:?} }}", file.path()));
     postponed(&operator, &json!({"ask": "key"})).await;

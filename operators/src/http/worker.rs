@@ -168,7 +168,8 @@ impl Worker for HttpWorker {
 impl HttpWorker {
     /// Opens and closes a connection, without a request.
     async fn connect(&self) -> std::io::Result<()> {
-        let (host, port) = (self.url.host_str().unwrap_or_default(), self.url.port_or_known_default().unwrap_or(0));
+        let host = self.url.host_str().unwrap_or_default();
+        let port = self.url.port_or_known_default().unwrap_or(0);
         timeout(self.timeout, TcpStream::connect(format!("{host}:{port}"))).await?.map(drop)
     }
 

@@ -28,7 +28,8 @@ pub(crate) fn decompress(encoding: &str, data: &[u8], size_max: usize) -> Result
 #[cfg(test)]
 pub(crate) fn compress(encoding: &str, data: &[u8]) -> Vec<u8> {
     use flate2::read::{GzEncoder, ZlibEncoder};
-    let (mut packed, level) = (Vec::new(), flate2::Compression::fast());
+    let mut packed = Vec::new();
+    let level = flate2::Compression::fast();
     match encoding {
         "gzip" => GzEncoder::new(data, level).read_to_end(&mut packed).unwrap(),
         _ => ZlibEncoder::new(data, level).read_to_end(&mut packed).unwrap(),

@@ -285,7 +285,8 @@ impl<W: Worker> ShimOperator<W> {
 
     /// Calls the worker, and retries with backoff if the connection cannot be established.
     async fn call(&self, job: &Event, request: &W::Request) -> Result<NewEvent, CallError> {
-        let (mut pause, mut retries) = (RETRY_PAUSE_MIN, self.retries);
+        let mut pause = RETRY_PAUSE_MIN;
+        let mut retries = self.retries;
         loop {
             match self.worker.call(job, request, None).await {
                 Err(CallError::Unreachable(_)) if retries > 0 => {
@@ -316,7 +317,9 @@ impl<W: Worker> ShimOperator<W> {
         match decision {
             Decision::Wait(delay) => AttemptError::postponed(delay, reason),
             Decision::Fail => {
-                let (topic, partition, offset) = (&*job.topic, job.partition, job.offset);
+                let topic = &*job.topic;
+                let partition = job.partition;
+                let offset = job.offset;
                 tracing::warn!(topic, partition, offset, "job failed: the worker rejects it but accepts other jobs");
                 JobError::Failed(reason).into()
             }

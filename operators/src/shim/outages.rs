@@ -301,11 +301,14 @@ mod tests {
 
     /// Runs the scenario. Returns, for each job, the attempts used and its completion time.
     fn simulate(scenario: &Scenario) -> Vec<(u32, Option<Duration>)> {
-        let (outages, start) = (OutageTracker::default(), Instant::now());
+        let outages = OutageTracker::default();
+        let start = Instant::now();
         let new = || QueuedJob { due: Duration::ZERO, attempts: 0, done: None };
         let mut jobs: Vec<QueuedJob> = (0..scenario.job_count).map(|_| new()).collect();
         let mut running: Vec<(u8, InFlight<'_>, Duration)> = Vec::new();
-        let (mut now, mut restarted, mut posted) = (Duration::ZERO, Duration::ZERO, 0);
+        let mut now = Duration::ZERO;
+        let mut restarted = Duration::ZERO;
+        let mut posted = 0;
         while now < Duration::from_secs(600) {
             let mut failed = Vec::new();
             while running.len() < 4 && outages.backoff(start + now).is_none() {
@@ -366,10 +369,12 @@ mod tests {
     /// Sends ten new jobs a second, plus due redeliveries, to a worker that may lack capacity. Returns, for each job,
     /// the attempts used and whether it completed.
     fn simulate_overload(has_capacity: impl Fn(usize, u32) -> bool) -> Vec<(u32, bool)> {
-        let (outages, start) = (OutageTracker::default(), Instant::now());
+        let outages = OutageTracker::default();
+        let start = Instant::now();
         let new = |count| QueuedJob { due: Duration::from_millis(100) * count, attempts: 0, done: None };
         let mut jobs: Vec<QueuedJob> = (0..500).map(new).collect();
-        let (mut now, mut posted) = (Duration::ZERO, 0);
+        let mut now = Duration::ZERO;
+        let mut posted = 0;
         while now < Duration::from_secs(900) {
             for (index, job) in jobs.iter_mut().enumerate() {
                 if job.done.is_some() || job.attempts == ATTEMPTS_MAX || job.due > now {

@@ -156,7 +156,8 @@ mod tests {
 
     /// Simulates ten minutes of a queue that delivers its oldest due jobs first, four at a time.
     fn run(job_count: u8, is_rejected: impl Fn(u8, Duration, u32) -> bool) -> Run {
-        let (mut rejections, start) = (Rejections::default(), Instant::now());
+        let mut rejections = Rejections::default();
+        let start = Instant::now();
         let mut run = Run { ends: vec![None; job_count.into()], request_count: 0 };
         let mut due = vec![Duration::ZERO; job_count.into()];
         for now in (0..12_000).map(|step| STEP * step) {

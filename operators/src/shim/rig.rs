@@ -42,7 +42,8 @@ pub(super) struct ShimRig<W> {
 
 impl<W: Worker> ShimRig<W> {
     pub(super) fn new(operator: ShimOperator<W>, config: &ShimConfig, keys: &RigKeys) -> Self {
-        let (joules, time) = (keys.worst_case_joules.unwrap_or_default(), Duration::from_millis(config.timeout_ms));
+        let joules = keys.worst_case_joules.unwrap_or_default();
+        let time = Duration::from_millis(config.timeout_ms);
         let worst_case = Cost { joules, time, ..Cost::default() };
         Self { operator: Arc::new(operator), worst_case, has_hook: keys.has_hook(), in_flight: Arc::default() }
     }
@@ -50,7 +51,8 @@ impl<W: Worker> ShimRig<W> {
 
 impl<W: Worker> Rig for ShimRig<W> {
     async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
-        let (event, attempt) = (job.event(), job.attempt());
+        let event = job.event();
+        let attempt = job.attempt();
         let in_flight = self.in_flight.clone().lock_owned().await;
         if !job.has_effects() {
             return self.operator.dispatch(event, attempt, job.replay()).await;
@@ -62,7 +64,9 @@ impl<W: Worker> Rig for ShimRig<W> {
         } else {
             job.fire(self.worst_case).await?
         };
-        let (operator, worst_case, has_hook) = (self.operator.clone(), self.worst_case, self.has_hook);
+        let operator = self.operator.clone();
+        let worst_case = self.worst_case;
+        let has_hook = self.has_hook;
         let exchange = Exchange { operator, job: event.clone(), request, worst_case, has_hook };
         let (reply, replied) = oneshot::channel();
         tokio::spawn(Running::new(async move {
@@ -114,7 +118,8 @@ struct Exchange<W: Worker> {
 impl<W: Worker> Exchange<W> {
     /// Ends `pulse` before it replies where it can, so that the pulse is reported before its job is settled.
     async fn run(self, pulse: Pulse, reply: oneshot::Sender<Reply>) {
-        let (started, signal) = (Instant::now(), pulse.signal().clone());
+        let started = Instant::now();
+        let signal = pulse.signal().clone();
         let delivery = Delivery::new(signal.clone());
         let end = |outcome: &Result<NewEvent, CallError>| self.end(pulse, delivery.withhold(), outcome, started);
         let mut call = pin!(self.operator.worker.call(&self.job, &self.request, Some(&delivery)));

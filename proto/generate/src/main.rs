@@ -96,7 +96,8 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
 /// Splits `code` into top-level items.
 fn items(code: &str) -> Vec<&str> {
     let mut items = Vec::new();
-    let (mut start, mut end) = (0, 0);
+    let mut start = 0;
+    let mut end = 0;
     for line in code.split_inclusive('\n') {
         end += line.len();
         if !line.starts_with([' ', '/', '#']) && line.trim_end().ends_with('}') {

@@ -330,7 +330,9 @@ impl Batch {
     /// If a part is compressed, or the batch would exceed its size limit.
     #[must_use]
     pub fn concat<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
-        let (mut header, mut records, mut crc) = (Header::new(BatchKind::Data), Vec::new(), crc32fast::Hasher::new());
+        let mut header = Header::new(BatchKind::Data);
+        let mut records = Vec::new();
+        let mut crc = crc32fast::Hasher::new();
         header.timestamps = BatchTimestamps::EMPTY;
         for part in parts {
             assert_eq!(part.header.compression, Compression::None, "compressed records cannot be concatenated");

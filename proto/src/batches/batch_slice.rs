@@ -46,8 +46,10 @@ impl Batch {
         mut keep: impl FnMut(u64, &RecordRef<'_>) -> bool,
         emit: impl FnMut(Self),
     ) -> Result<(), DecodeError> {
-        let (plain, stamps) = (self.decompressed()?, StampIndex::new(&self.stamps, self.header.record_count)?);
-        let (mut cursor, mut runs) = (RecordCursor::new(&plain)?, Vec::<Run>::new());
+        let plain = self.decompressed()?;
+        let stamps = StampIndex::new(&self.stamps, self.header.record_count)?;
+        let mut cursor = RecordCursor::new(&plain)?;
+        let mut runs = Vec::<Run>::new();
         for index in 0.. {
             let begin = cursor.position();
             let Some((record, _)) = cursor.read()? else { break };
@@ -85,7 +87,8 @@ impl Batch {
     /// The runs that cover the records at `offsets`. Gaps of less than `gap_size_min` bytes are included.
     fn runs(&self, offsets: impl IntoIterator<Item = Offset>, gap_size_min: usize) -> Option<Vec<Run>> {
         let mut cursor = RecordCursor::new(self).ok()?;
-        let (mut runs, mut next) = (Vec::<Run>::new(), 0);
+        let mut runs = Vec::<Run>::new();
+        let mut next = 0;
         for offset in offsets {
             let index = offset.0.checked_sub(self.header.base_offset.0)? as usize;
             if !(next..self.header.record_count as usize).contains(&index) {

@@ -50,7 +50,8 @@ impl<'a> JobLink<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let mut parts = text.splitn(4, '/');
         let topic = parts.next().filter(|topic| crate::check_topic(topic).is_ok())?;
-        let (partition, offset) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let partition = parts.next()?.parse().ok()?;
+        let offset = parts.next()?.parse().ok()?;
         Some(Self { topic, partition, offset, id: parts.next()? })
     }
 }

@@ -235,7 +235,10 @@ fn decode_record(bytes: &[u8], size_max: usize) -> Result<(RecordRef<'_>, &[u8])
     if fixed[5] != 0 {
         return Err(DecodeError::Value { field: "record flags", value: u64::from(fixed[5]) });
     }
-    let (schema_size, key_size, header_count, extension_size) = (u16_at(6), u16_at(8), u16_at(10), u32_at(12));
+    let schema_size = u16_at(6);
+    let key_size = u16_at(8);
+    let header_count = u16_at(10);
+    let extension_size = u32_at(12);
     let take = |from: &mut &'_ [u8], n: usize| -> Result<usize, DecodeError> {
         if from.len() < n { Err(truncated(FIXED_SIZE + n)) } else { Ok(n) }
     };

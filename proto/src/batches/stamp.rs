@@ -108,7 +108,8 @@ pub fn encode_job_stamps(jobs: impl IntoIterator<Item = Option<JobStamp>>) -> By
 /// # Errors
 /// Malformed protobuf.
 pub fn decode_job_stamps(mut bytes: &[u8]) -> Result<Vec<(u64, JobStamp)>, DecodeError> {
-    let (mut jobs, mut index) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut index = 0;
     while !bytes.is_empty() {
         let Field::Stamp(stamp) = Field::take(&mut bytes).ok_or(MALFORMED)? else { continue };
         if !stamp.is_empty()
@@ -220,7 +221,8 @@ impl StampIndex {
         if !has_stamps(bytes) {
             return Ok(None);
         }
-        let (mut fields, mut shared_bytes) = (Vec::with_capacity(count_within(bytes, record_count)), Vec::new());
+        let mut fields = Vec::with_capacity(count_within(bytes, record_count));
+        let mut shared_bytes = Vec::new();
         let mut rest = &bytes[..];
         while !rest.is_empty() {
             let begin = bytes.len() - rest.len();

@@ -211,14 +211,16 @@ pub fn parse_retry_id(id: &str) -> Option<(u32, u64)> {
 #[must_use]
 pub fn previous_sweep_id(id: &str) -> Option<String> {
     let (point, run) = id.rsplit_once('/')?;
-    let (digest, previous) = (point.rsplit('/').nth(1)?, run.parse::<u64>().ok()?.checked_sub(1)?);
+    let digest = point.rsplit('/').nth(1)?;
+    let previous = run.parse::<u64>().ok()?.checked_sub(1)?;
     (digest.len() == 32 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| format!("{point}/{previous}"))
 }
 
 /// The partition and offset of the run that a job in `topic` retries. Both [`retry_headers`] must name it, so a client
 /// that copies a retry's headers to another job links nothing.
 pub fn retried_run<'a>(topic: &str, headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<(u32, u64)> {
-    let (mut run, mut id) = (None, None);
+    let mut run = None;
+    let mut id = None;
     for (name, value) in headers {
         match name {
             RETRY_OF_HEADER => run = Some(value),
@@ -226,7 +228,8 @@ pub fn retried_run<'a>(topic: &str, headers: impl Iterator<Item = (&'a str, &'a 
             _ => {}
         }
     }
-    let (run, (partition, offset)) = (run?, parse_retry_id(id?)?);
+    let run = run?;
+    let (partition, offset) = parse_retry_id(id?)?;
     (run == format!("{topic}/{partition}/{offset}")).then_some((partition, offset))
 }
 
@@ -279,7 +282,8 @@ pub fn job_stamp_of<'a>(
     now_ms: u64,
 ) -> Result<Option<JobStamp>, BadJobHeader> {
     let mut stamp = JobStamp::default();
-    let (mut needs, mut join_timeout_ms) = (Vec::new(), None);
+    let mut needs = Vec::new();
+    let mut join_timeout_ms = None;
     for (name, value) in headers.filter(|(name, _)| name.starts_with(PREFIX)) {
         needs.extend((name == LARGE_PAYLOAD_HEADER).then_some(LARGE_PAYLOAD_LABEL));
         let Some(&JobOptionSpec { option, header, .. }) = JOB_OPTIONS.iter().find(|spec| spec.header == name) else {

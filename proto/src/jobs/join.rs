@@ -40,7 +40,8 @@ impl JoinedJobs {
         bytes.extend_from_slice(&self.topic_id);
         let mut ends = BTreeMap::<u32, u64>::new();
         for run in self.jobs.chunk_by(|one, next| one.0 == next.0 && one.1.checked_add(1) == Some(next.1)) {
-            let ((partition, first), count) = (run[0], run.len() as u64);
+            let (partition, first) = run[0];
+            let count = run.len() as u64;
             let distance = first.wrapping_sub(ends.insert(partition, first.wrapping_add(count)).unwrap_or(0));
             let zigzag = (distance << 1) ^ (distance.cast_signed() >> 63).cast_unsigned();
             [partition.into(), zigzag, count].into_iter().for_each(|number| encode_varint(number, &mut bytes));
@@ -66,10 +67,13 @@ impl JoinedJobs {
         let mut bytes = Bytes::from(bytes);
         let id_size = decode_varint(&mut bytes).ok().filter(|size| *size <= bytes.len() as u64);
         let topic_id = Bytes::copy_from_slice(&bytes.split_to(id_size.ok_or_else(malformed)? as usize));
-        let (mut jobs, mut ends) = (Vec::new(), BTreeMap::<u32, u64>::new());
+        let mut jobs = Vec::new();
+        let mut ends = BTreeMap::<u32, u64>::new();
         while bytes.has_remaining() {
             let mut number = || decode_varint(&mut bytes).map_err(|_| malformed());
-            let (partition, zigzag, count) = (number()?, number()?, number()?);
+            let partition = number()?;
+            let zigzag = number()?;
+            let count = number()?;
             let partition = u32::try_from(partition).ok().filter(|partition| *partition < limits::PARTITION_COUNT_MAX);
             let partition = partition.ok_or_else(malformed)?;
             if count > (limits::JOINED_COUNT_MAX - jobs.len()) as u64 {

@@ -94,7 +94,8 @@ impl LeaseKey {
         }
         let id = u32::from_le_bytes([token[0], token[1], token[2], token[3]]);
         let key = keys.iter().find(|key| key.id == id).ok_or(LeaseRejected::UnknownKey(id))?;
-        let (mac, claims) = (&token[4..CLAIMS_AT], &token[CLAIMS_AT..]);
+        let mac = &token[4..CLAIMS_AT];
+        let claims = &token[CLAIMS_AT..];
         let expected = hmac::sign(&key.key, claims);
         // Compare in constant time, so that timing does not reveal the first wrong byte.
         let difference = expected.as_ref().iter().zip(mac).fold(0u8, |acc, (a, b)| acc | (a ^ b));

@@ -99,7 +99,9 @@ impl Canary {
     /// Why the version of an aborted canary gets no live jobs and cannot be promoted, with the remedy.
     #[must_use]
     pub fn refusal(&self) -> String {
-        let (operator, topic, reason) = (self.promotion().operator(), &self.promotion().topic, &self.reason);
+        let operator = self.promotion().operator();
+        let topic = &self.promotion().topic;
+        let reason = &self.reason;
         let Promotion { app, version, .. } = self.promotion();
         let command =
             if app.is_empty() { "replay promote REPLAY".to_owned() } else { format!("app promote {app}@{version}") };
@@ -205,9 +207,10 @@ impl ReplaySpec {
     #[must_use]
     pub fn job_count_max_of(&self, partition: u32) -> Option<u64> {
         let with_jobs = || self.ranges.iter().filter(|range| range.first < range.end);
-        let (count, rank) =
-            (with_jobs().count().max(1), with_jobs().filter(|range| range.partition < partition).count());
-        let (each, rest) = (self.job_count_max / count as u64, self.job_count_max % count as u64);
+        let count = with_jobs().count().max(1);
+        let rank = with_jobs().filter(|range| range.partition < partition).count();
+        let each = self.job_count_max / count as u64;
+        let rest = self.job_count_max % count as u64;
         (self.job_count_max > 0).then(|| each + u64::from((rank as u64) < rest))
     }
 }

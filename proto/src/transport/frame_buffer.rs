@@ -119,7 +119,9 @@ mod tests {
 
     /// Feeds `bytes` as a socket would, at most `step` at a time, and returns the frames.
     fn split_frames(bytes: &[u8], step: usize) -> Vec<Bytes> {
-        let (mut buffer, mut rest, mut frames) = (FrameBuffer::default(), bytes, Vec::new());
+        let mut buffer = FrameBuffer::default();
+        let mut rest = bytes;
+        let mut frames = Vec::new();
         loop {
             match buffer.next(limits::FRAME_SIZE_MAX).unwrap() {
                 Some(frame) => frames.push(frame),

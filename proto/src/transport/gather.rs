@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn order_is_kept_and_large_pieces_are_not_copied() {
-        let (small, large) = (Bytes::from(vec![1; 100]), Bytes::from(vec![2; 10_000]));
+        let small = Bytes::from(vec![1; 100]);
+        let large = Bytes::from(vec![2; 10_000]);
         let mut gather = Gather::default();
         for _ in 0..2 {
             gather.copy(b"head");

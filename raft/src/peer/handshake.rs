@@ -283,8 +283,10 @@ mod tests {
             let (read, write) = tokio::io::split(stream);
             (FrameReader::new(read), FrameWriter::new(write))
         };
-        let ((mut a_read, mut a_write), (mut b_read, mut b_write)) = (pair(a), pair(b));
-        let ((mut left_read, mut left_write), (mut right_read, mut right_write)) = (pair(from_a), pair(from_b));
+        let (mut a_read, mut a_write) = pair(a);
+        let (mut b_read, mut b_write) = pair(b);
+        let (mut left_read, mut left_write) = pair(from_a);
+        let (mut right_read, mut right_write) = pair(from_b);
         // The relay owns its streams, so a disconnect on one side reaches the other.
         let relay = async move {
             loop {
@@ -355,9 +357,11 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_common_version_both_ends_name_both_ranges() {
-        let (old, new) = (VersionRange::new(1, 2), VersionRange::new(3, 4));
+        let old = VersionRange::new(1, 2);
+        let new = VersionRange::new(3, 4);
         let outcome = handshake(&secret_with_versions(&[7; 32], new), &secret_with_versions(&[7; 32], old), 2).await;
-        let (dialled, accepted) = (outcome.dialled.unwrap_err(), outcome.accepted.unwrap_err());
+        let dialled = outcome.dialled.unwrap_err();
+        let accepted = outcome.accepted.unwrap_err();
         for error in [dialled, accepted] {
             let text = "node 2 speaks versions 1 to 2, node 1 speaks versions 3 to 4";
             assert!(error.to_string().contains(text), "{error}");

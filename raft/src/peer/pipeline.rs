@@ -53,7 +53,8 @@ impl<S: Stream<Item = Tagged<T>> + Unpin, T: Copy + Unpin> Stream for Pipeline<S
         let this = self.get_mut();
         loop {
             if let Some(((tag, oldest), deadline)) = this.in_flight.front_mut() {
-                let (tag, deadline) = (*tag, *deadline);
+                let tag = *tag;
+                let deadline = *deadline;
                 let response = match oldest {
                     Ok(pending) => pending.poll_unpin(cx),
                     Err(failure) => Poll::Ready(Err(failure.clone())),

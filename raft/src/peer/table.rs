@@ -100,7 +100,8 @@ impl PeerTable {
             control: Outgoing::start(target(false), &self.supervisor),
             bulk: Outgoing::start(target(true), &self.supervisor),
             large: LazyLock::new(Box::new({
-                let (target, supervisor) = (target(true), self.supervisor.clone());
+                let target = target(true);
+                let supervisor = self.supervisor.clone();
                 move || Outgoing::start(target, &supervisor)
             })),
             acknowledged_ms: AtomicU64::new(0),

@@ -251,16 +251,19 @@ async fn unresponsive_peer_does_not_block_the_repair_of_another_log() {
         ..Options::default()
     };
     let ids: Range<u64> = 1..3;
-    let (mut addresses, mut listeners) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut listeners = Vec::new();
     for id in ids.clone() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addresses.push((NodeId(id), listener.local_addr().unwrap().to_string()));
         listeners.push(listener);
     }
-    let (own, gate) = (MemoryDisk::new(), Arc::<Gate>::default());
+    let own = MemoryDisk::new();
+    let gate = Arc::<Gate>::default();
     let disks: [Arc<dyn Disk>; 2] =
         [Arc::new(own.for_new_process()), Arc::new(GatedDisk { disk: MemoryDisk::new(), gate: Arc::clone(&gate) })];
-    let (mut nodes, mut others) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut others = Vec::new();
     for ((id, listener), disk) in ids.zip(listeners).zip(disks) {
         let identity = Identity { cluster: "test".into(), node: NodeId(id) };
         let store = Store::open_on(disk, identity, options.clone()).unwrap();

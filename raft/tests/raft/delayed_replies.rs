@@ -118,7 +118,8 @@ async fn replies_from_before_a_read_do_not_confirm_it() {
             Box::pin(async { node.group.watch().wait_for(|status| status.ready).await.map(|status| status.term) })
         });
         let (term, index, _) = select_all(ready).await;
-        let (term, leader) = (term.unwrap(), &nodes[index].group);
+        let term = term.unwrap();
+        let leader = &nodes[index].group;
         nodes.iter().for_each(|node| node.group.set_elections_enabled(false));
         proxies.remove(index);
         let first = leader.propose(term, batch(vec![1])).await.unwrap().await.unwrap();
@@ -152,12 +153,14 @@ async fn replies_from_before_a_read_do_not_confirm_it() {
 async fn both_connections_to_a_silent_peer_are_closed() {
     let dir = tempfile::tempdir().unwrap();
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (front, back) = (bind().await, bind().await);
+    let front = bind().await;
+    let back = bind().await;
     let address = back.local_addr().unwrap();
     let hosts = [(NodeId(1), bind().await), (NodeId(2), back)].map(|(node, peer_listener)| {
         let identity = Identity { cluster: "test".into(), node };
         let store = Store::open(&dir.path().join(node.0.to_string()), identity, Options::default()).unwrap();
-        let (cluster, secret) = ("test".into(), vec![1; 32]);
+        let cluster = "test".into();
+        let secret = vec![1; 32];
         Host::start(HostOptions { node, cluster, secret, alternate_secret: None, tls: None, peer_listener }, store)
     });
     hosts[0].set_peers(vec![(NodeId(2), front.local_addr().unwrap().to_string())]);

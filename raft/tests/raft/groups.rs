@@ -74,7 +74,8 @@ impl Cluster {
             addresses.push((NodeId(id), bound.local_addr().unwrap().to_string()));
             listeners.push(bound);
         }
-        let (dir, replicas) = (tempfile::tempdir().unwrap(), (1..=count).map(first_replica).collect());
+        let dir = tempfile::tempdir().unwrap();
+        let replicas = (1..=count).map(first_replica).collect();
         let mut cluster = Self { dir, options, addresses, replicas, tls, nodes: Vec::new() };
         for (id, bound) in (1..).zip(listeners) {
             let node = cluster.open(id, bound).await.unwrap();
@@ -296,7 +297,9 @@ async fn follower_that_has_lost_acknowledged_entries_is_quarantined() {
         // A new term would hide the loss.
         cluster.running().for_each(|node| node.group.set_elections_enabled(false));
         let follower = cluster.leader().await.0 % 3 + 1;
-        let (other, data, copy) = (follower % 3 + 1, cluster.data(follower), cluster.dir.path().join("copy"));
+        let other = follower % 3 + 1;
+        let data = cluster.data(follower);
+        let copy = cluster.dir.path().join("copy");
         cluster.stop(follower).await;
         #[expect(clippy::disallowed_methods, reason = "this test does not run in the simulation")]
         let copied = std::process::Command::new("cp").arg("-r").args([&data, &copy]).status();
@@ -472,7 +475,8 @@ async fn peers_with_certificates_of_the_cluster_replicate_over_tls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_with_a_certificate_from_another_ca_is_rejected() {
     let host = arqon_test_support::own_loopback();
-    let (ours, theirs) = (certificates(host), certificates(host));
+    let ours = certificates(host);
+    let theirs = certificates(host);
     let mut cluster = Cluster::start_on(host, Options::default(), 3, Some(peer_tls(&ours, &ours))).await;
     cluster.publish(1).await;
     cluster.stop(3).await;

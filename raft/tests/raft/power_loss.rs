@@ -56,7 +56,9 @@ impl Cluster {
         for machine in self.machines.iter().flatten() {
             machine.node.host.set_peers(self.addresses.clone());
         }
-        let (disk, options, addresses) = (self.disks[at].clone(), self.options.clone(), self.addresses.clone());
+        let disk = self.disks[at].clone();
+        let options = self.options.clone();
+        let addresses = self.addresses.clone();
         let opening = runtime.spawn(async move {
             let id = at as u64 + 1;
             let identity = Identity { cluster: "test".into(), node: NodeId(id) };
@@ -97,7 +99,8 @@ impl Cluster {
     async fn load(&self, round: u64, acknowledged: &Acknowledged, enough: usize) -> usize {
         let leader = self.leader().await;
         let group = self.machines[leader].as_ref().unwrap().node.group.clone();
-        let (acknowledged, progress) = (acknowledged.clone(), Arc::new(Notify::new()));
+        let acknowledged = acknowledged.clone();
+        let progress = Arc::new(Notify::new());
         let reached = progress.clone();
         let acks = acknowledged.clone();
         tokio::spawn(async move {
@@ -106,7 +109,8 @@ impl Cluster {
                 let payload = [&round.to_le_bytes()[..], &n.to_le_bytes(), &vec![n as u8; (n % 700) as usize]].concat();
                 let payload = Bytes::from(payload);
                 let Ok(proposal) = group.propose(term, batch(payload.to_vec())).await else { return };
-                let (acks, progress) = (acks.clone(), progress.clone());
+                let acks = acks.clone();
+                let progress = progress.clone();
                 let completion = async move {
                     let Ok(applied) = proposal.await else { return };
                     acks.lock().unwrap().push((applied.base_offset, payload));

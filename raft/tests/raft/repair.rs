@@ -210,7 +210,8 @@ impl Cluster {
 
     /// Publishes across many terms, and enough that a clean shutdown saves a checkpoint.
     async fn publish_in_many_terms(&mut self) -> usize {
-        let (count, per_term) = (450, 15);
+        let count = 450;
+        let per_term = 15;
         for first in (0..count).step_by(per_term) {
             self.publish(first..first + per_term).await;
             let leader = self.leader().await;
@@ -479,7 +480,8 @@ async fn leader_that_cannot_read_what_a_follower_lacks_transfers_leadership() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..1).await;
     let other = cluster.leader().await;
-    let (down, leader) = ((other + 1) % 3, (other + 2) % 3);
+    let down = (other + 1) % 3;
+    let leader = (other + 2) % 3;
     cluster.stop(&[down]).await;
     cluster.publish(1..COUNT).await;
     cluster.damage(other, 7, false);
@@ -790,7 +792,8 @@ async fn replica_that_must_reapply_entries_purged_by_a_quorum_is_abandoned() {
 async fn replica_with_outdated_members_is_abandoned_too() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
-    let (at, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let at = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     cluster.set_voters(&[leader, at]).await;
     let removed = cluster.nodes[third].take();
     cluster.publish(0..2).await;

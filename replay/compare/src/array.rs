@@ -82,7 +82,8 @@ impl Dtype {
 
 /// Decodes IEEE 754 binary16.
 fn half(bits: u16) -> f64 {
-    let (exponent, fraction) = (i32::from(bits >> 10 & 0x1f), f64::from(bits & 0x3ff));
+    let exponent = i32::from(bits >> 10 & 0x1f);
+    let fraction = f64::from(bits & 0x3ff);
     let magnitude = match exponent {
         0 => fraction * 2f64.powi(-24),
         31 if bits & 0x3ff == 0 => f64::INFINITY,
@@ -124,7 +125,8 @@ impl Element {
 
     /// The absolute difference and the larger magnitude, if both are finite.
     pub(crate) fn difference(self, other: Self) -> Option<(f64, f64)> {
-        let ([a, b], [c, d]) = (self.parts(), other.parts());
+        let [a, b] = self.parts();
+        let [c, d] = other.parts();
         let absolute = match (self, other) {
             (Self::Integer(one), Self::Integer(other)) => one.abs_diff(other) as f64,
             _ => libm::hypot(a - c, b - d),

@@ -325,7 +325,8 @@ impl<F: Read + Write + Seek> Comparison<F> {
     }
 
     fn compare(&mut self, job: Job, payloads: &[Parsed<'_>; 2]) -> io::Result<(Option<Span>, Observations)> {
-        let (old, new) = (payloads[0].outcome, payloads[1].outcome);
+        let old = payloads[0].outcome;
+        let new = payloads[1].outcome;
         self.pairs.iter_mut().try_for_each(|pairs| pairs.add(job, old, new))?;
         let compared = payload::compare(&self.rules, job, payloads, self.baseline.observer(old, new));
         let mut record = None;
@@ -469,7 +470,8 @@ fn changed_paths(
 ) -> (Vec<PathDifference>, u64) {
     let paths = differences.iter().filter_map(|(location, found)| {
         let (jobs, worst) = changes.remove(&location.digest())?;
-        let (mut path, mut worst) = (to_path_difference(location, found), worst?);
+        let mut path = to_path_difference(location, found);
+        let mut worst = worst?;
         if noise.get(location).is_some() {
             let note = if found.change.is_over_limit() {
                 "the baseline also varies here, but the limit set by a rule takes precedence over noise"

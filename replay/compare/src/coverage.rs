@@ -59,7 +59,8 @@ impl Coverage {
 
     /// Records how the rule for the old result's schema fits the payloads of a job.
     pub(crate) fn add(&mut self, rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], rescaled: &Rescaled) {
-        let (old, new) = (payloads[0].outcome, payloads[1].outcome);
+        let old = payloads[0].outcome;
+        let new = payloads[1].outcome;
         if !self.schemas.contains(&old.schema) {
             self.schemas.insert(old.schema.clone());
             if self.schemas.len() > SCHEMA_COUNT_MAX {

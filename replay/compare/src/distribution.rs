@@ -77,7 +77,9 @@ impl Sketch {
 
     /// `None` if nothing was added.
     pub(crate) fn finish(self, schema: String, path: String, measure: Measure) -> Option<Distribution> {
-        let (min, first, last) = (self.min?, *self.buckets.first_key_value()?.0, *self.buckets.last_key_value()?.0);
+        let min = self.min?;
+        let first = *self.buckets.first_key_value()?.0;
+        let last = *self.buckets.last_key_value()?.0;
         let mut all = Bucket::default();
         self.buckets.values().for_each(|bucket| all.join(*bucket));
         let Bucket { jobs, changed, max } = all;

@@ -32,7 +32,8 @@ pub(crate) fn excerpts_within(old: &str, new: &str, length: usize, context: usiz
         _ => 0,
     };
     [old, new].map(|text| {
-        let (skip, mut excerpt) = (if skipped == 0 { "" } else { "…" }.to_owned(), text[skipped..].chars());
+        let skip = if skipped == 0 { "" } else { "…" }.to_owned();
+        let mut excerpt = text[skipped..].chars();
         let shown = skip + &excerpt.by_ref().take(length).collect::<String>();
         if excerpt.next().is_some() { shown + "…" } else { shown }
     })
@@ -46,7 +47,8 @@ pub(crate) fn excerpt(text: &str) -> String {
 
 /// Shortens an error in the middle, because the last line of a traceback names the cause.
 pub(crate) fn error_excerpt(error: &str) -> String {
-    let (length, start_length) = (error.chars().count(), EXCERPT_LENGTH_MAX / 4);
+    let length = error.chars().count();
+    let start_length = EXCERPT_LENGTH_MAX / 4;
     if length <= EXCERPT_LENGTH_MAX {
         return error.to_owned();
     }

@@ -88,7 +88,8 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
         "<tr><th>class</th><th class=\"number\">jobs</th><th class=\"number\">share</th><th>examples</th></tr>"
     )?;
     for class in present() {
-        let (number, examples) = (counts.of(class), summary.examples_of(class));
+        let number = counts.of(class);
+        let examples = summary.examples_of(class);
         let example_text = match (class, counts.unchecked) {
             (Class::Equal, 1..) => format!("nothing was compared in {}", count(counts.unchecked)),
             (Class::Changed, _) if counts.undecided > 0 => format!("{} of them may be noise", count(counts.undecided)),
@@ -105,7 +106,8 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
         )?;
     }
     for (name, jobs) in not_compared(counts) {
-        let (share, jobs) = (escaped(&share(jobs, counts)), count(jobs));
+        let share = escaped(&share(jobs, counts));
+        let jobs = count(jobs);
         write!(out, "<tr><td><span class=\"key\"></span>{name}</td><td class=\"number\">{jobs}</td>")?;
         writeln!(out, "<td class=\"number\">{share}</td><td></td></tr>")?;
     }
@@ -179,7 +181,9 @@ fn write_distributions(out: &mut String, all: &[Distribution]) -> Result {
 }
 
 fn write_distribution(out: &mut String, one: &Distribution, path: &str) -> Result {
-    let (path, measure, jobs) = (escaped(path), one.measure.label(), counted(one.jobs, "job"));
+    let path = escaped(path);
+    let measure = one.measure.label();
+    let jobs = counted(one.jobs, "job");
     let hint = if one.measure == Measure::CosineDistance { " (1 − similarity)" } else { "" };
     writeln!(out, "<article>\n<h3><code>{path}</code> <span class=\"soft\">{measure}{hint}</span></h3>")?;
     let highest = one.histogram.iter().map(|bin| bin.jobs).fold(1, u64::max);
@@ -191,7 +195,9 @@ fn write_distribution(out: &mut String, one: &Distribution, path: &str) -> Resul
     )?;
     write!(out, "<div class=\"histogram\" role=\"img\" aria-label=\"histogram of {jobs}\">")?;
     for bin in &one.histogram {
-        let (from, to, jobs) = (number(bin.from), number(bin.to), counted(bin.jobs, "job"));
+        let from = number(bin.from);
+        let to = number(bin.to);
+        let jobs = counted(bin.jobs, "job");
         write!(out, "<div title=\"{from} to {to}: {jobs}, {} changed\">", count(bin.changed))?;
         for (class, jobs) in [(Class::Changed, bin.changed), (Class::Equal, bin.jobs - bin.changed)] {
             if jobs > 0 {
@@ -237,7 +243,8 @@ fn write_paths(out: &mut String, summary: &Summary) -> Result {
     for (index, path) in paths.iter().enumerate() {
         let name = format!("<code>{}</code>", escaped(&path_label(path, paths)));
         let name = if index < EXAMPLE_COUNT_MAX { format!("<a href=\"#path-{index}\">{name}</a>") } else { name };
-        let (jobs, distance) = (count(path.jobs), escaped(&distance(&path.extremes)));
+        let jobs = count(path.jobs);
+        let distance = escaped(&distance(&path.extremes));
         writeln!(out, "<tr><td>{name}</td><td class=\"number\">{jobs}</td><td>{distance}</td></tr>")?;
     }
     writeln!(out, "</table></div>")?;
@@ -294,7 +301,8 @@ fn write_noise(out: &mut String, summary: &Summary) -> Result {
     writeln!(out, "<div class=\"wide\"><table>")?;
     writeln!(out, "<tr><th>path</th><th>result</th><th>baseline vs old</th><th>new vs old</th><th>finding</th></tr>")?;
     for one in &verdict.paths {
-        let (path, status) = (escaped(&noisy_path_label(one, &verdict.paths)), one.status.label());
+        let path = escaped(&noisy_path_label(one, &verdict.paths));
+        let status = one.status.label();
         write!(
             out,
             "<tr><td><code>{path}</code></td><td class=\"name\"><span class=\"key status {status}\"></span>{status}</td>"

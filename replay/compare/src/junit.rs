@@ -174,7 +174,8 @@ fn write_all(out: &mut String, cases: &[Case], about: &About) -> std::fmt::Resul
             Result::Passed(output) => writeln!(out, "><system-out>{}</system-out></testcase>", lines(output))?,
             Result::Skipped(message) => writeln!(out, "><skipped message=\"{}\"/></testcase>", escaped(message))?,
             Result::Failed { message, details } => {
-                let (message, details) = (escaped(message), lines(details));
+                let message = escaped(message);
+                let details = lines(details);
                 writeln!(out, "><failure message=\"{message}\">{details}</failure></testcase>")?;
             }
         }

@@ -79,8 +79,10 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
         for path in paths.iter().take(ROW_COUNT_MAX) {
             let example = path.worst_example();
             let [old, new] = [&example.old, &example.new].map(|text| code(&value(text.as_deref())));
-            let (path_label, job) = (code(&path_label(path, paths)), example.job);
-            let (jobs, distance) = (count(path.jobs), distance(&path.extremes));
+            let path_label = code(&path_label(path, paths));
+            let job = example.job;
+            let jobs = count(path.jobs);
+            let distance = distance(&path.extremes);
             writeln!(out, "| {path_label} | {jobs} | {distance} | {old} | {new} | {job} |")?;
         }
         write_more(out, paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + paths_left_out)?;
@@ -106,7 +108,8 @@ fn write_noise(out: &mut String, Summary { verdict, noise, .. }: &Summary) -> st
         writeln!(out, "\n| noisy path | result | baseline vs old | new vs old | finding |\n|---|---|---|---|---|")?;
     }
     for one in verdict.paths.iter().take(ROW_COUNT_MAX) {
-        let (path, [old, new]) = (code(&noisy_path_label(one, &verdict.paths)), noisy_path_changes(one, noise));
+        let path = code(&noisy_path_label(one, &verdict.paths));
+        let [old, new] = noisy_path_changes(one, noise);
         writeln!(out, "| {path} | {} | {old} | {new} | {} |", one.status.label(), code(&one.message))?;
     }
     write_more(out, verdict.paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + noise.paths_left_out)
@@ -120,7 +123,8 @@ fn write_worst(out: &mut String, summary: &Summary) -> std::fmt::Result {
         let cell = |text: Option<&str>| code_within(text.unwrap_or_default(), CELL_LENGTH_MAX / 2);
         let place = job.path.as_ref().map(|path| format!(" at {}", cell(Some(path)))).unwrap_or_default();
         let [old, new] = sides(job).map(|text| cell(text.as_deref()));
-        let (name, input) = (cell(Some(&job.name())), cell(job.input.as_deref()));
+        let name = cell(Some(&job.name()));
+        let input = cell(job.input.as_deref());
         let step = job.diverged_at.as_ref().map(|step| format!(", diverged at {}", code(step))).unwrap_or_default();
         writeln!(out, "| {name} | {}{place}{step} | {input} | {old} | {new} |", change(job))?;
     }
@@ -134,7 +138,8 @@ fn write_distributions(out: &mut String, summary: &Summary) -> std::fmt::Result 
         writeln!(out, "\n{heading}\n|---|---|--:|--:|--:|--:|--:|--:|--:|---|")?;
     }
     for one in all.iter().take(DISTRIBUTION_COUNT_MAX) {
-        let (path, measure) = (code(&distribution_label(one, all)), one.measure.label());
+        let path = code(&distribution_label(one, all));
+        let measure = one.measure.label();
         let jobs = [one.jobs, one.changed].map(count).join(" | ");
         let figures = [one.min, one.p50, one.p90, one.p99, one.max].map(number).join(" | ");
         writeln!(out, "| {path} | {measure} | {jobs} | {figures} | `{}` |", sparkline(one))?;

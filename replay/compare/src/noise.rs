@@ -140,7 +140,8 @@ impl Baseline {
         if self.maps.is_some() || self.sample.is_empty() {
             return Ok(());
         }
-        let (mut outcomes, mut size) = (Vec::new(), 0);
+        let mut outcomes = Vec::new();
+        let mut size = 0;
         for span in self.sample.values() {
             size += span.size();
             if size > MAP_SAMPLE_SIZE_MAX {

@@ -65,7 +65,8 @@ impl<'a> Number<'a> {
     /// The digits as an integer and the number of decimals, for a short number without an exponent. Most numbers are
     /// such, and need no allocation.
     fn fixed_point(self) -> Option<(i64, u32)> {
-        let (mut digits, mut decimals) = (0i64, 0);
+        let mut digits = 0i64;
+        let mut decimals = 0;
         for (index, byte) in self.0.bytes().enumerate() {
             match byte {
                 b'0'..=b'9' => digits = digits.checked_mul(10)?.checked_add((byte - b'0').into())?,
@@ -79,7 +80,8 @@ impl<'a> Number<'a> {
 
     /// As [`exact_difference`], if one division of exact doubles gives it.
     fn short_difference(self, other: Number<'_>) -> Option<f64> {
-        let (one, two) = (self.fixed_point()?, other.fixed_point()?);
+        let one = self.fixed_point()?;
+        let two = other.fixed_point()?;
         let decimals = one.1.max(two.1);
         let [one, two] = [one, two].map(|(digits, own)| i128::from(digits) * i128::from(10i64.pow(decimals - own)));
         let difference = one.abs_diff(two);
@@ -100,7 +102,8 @@ impl<'a> Number<'a> {
 
     /// Returns `None` if either number is out of range for a double.
     pub(crate) fn distance(self, other: Number<'_>) -> Option<Distance> {
-        let (one, two) = (self.to_double()?, other.to_double()?);
+        let one = self.to_double()?;
+        let two = other.to_double()?;
         let largest = one.abs().max(two.abs());
         // As doubles, 1.10 and 1.11 are further apart than 0.01.
         let exact = self.short_difference(other).or_else(|| exact_difference(&self.decimal(), &other.decimal()));
@@ -155,7 +158,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn the_short_path_gives_the_exact_difference(texts in ["-?[0-9]{1,3}(\\.[0-9]{1,19})?"; 2]) {
-            let (one, two) = (Number(&texts[0]), Number(&texts[1]));
+            let one = Number(&texts[0]);
+            let two = Number(&texts[1]);
             let short = one.short_difference(two);
             assert!(short.is_none() || short == exact_difference(&one.decimal(), &two.decimal()));
         }

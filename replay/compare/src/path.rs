@@ -187,7 +187,8 @@ impl Pattern {
     }
 
     fn matches_as_written(&self, steps: &[Step<'_>]) -> bool {
-        let (mut part, mut step) = (0, 0);
+        let mut part = 0;
+        let mut step = 0;
         // For backtracking: the position of the last `**`, and the step it has consumed up to.
         let mut any = None;
         while step < steps.len() {

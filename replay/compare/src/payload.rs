@@ -44,7 +44,8 @@ pub(crate) type Rescaled = BTreeMap<usize, [f64; 2]>;
 
 /// Applies the rule for the old result's schema.
 pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], observer: Option<Observer<'_>>) -> Compared {
-    let (old, new) = (payloads[0].outcome, payloads[1].outcome);
+    let old = payloads[0].outcome;
+    let new = payloads[1].outcome;
     let given = rules.of(&old.schema);
     let rule = given.unwrap_or(&NO_RULE);
     let is_confirmed = old.payload == new.payload || (!old.artifacts.is_empty() && old.artifacts == new.artifacts);
@@ -155,7 +156,8 @@ impl<'r, 'v> Walk<'r, 'v> {
     /// Compares a property of the results that is not in their payloads.
     fn metadata(&mut self, path: &str, is_ignored: bool, old: &str, new: &str) {
         if old != new && !is_ignored {
-            let (job, kinds) = (self.job, kind_of_change(old.as_bytes(), new.as_bytes()));
+            let job = self.job;
+            let kinds = kind_of_change(old.as_bytes(), new.as_bytes());
             let kinds = if self.rule.is_exact { Kinds(kinds.0 | Kinds::OVER_LIMIT.0) } else { kinds };
             let observer = self.observer.as_mut().filter(|_| !self.rule.is_exact);
             let key = observer.map(|observer| observer.add_metadata(path, old, new));
@@ -164,7 +166,8 @@ impl<'r, 'v> Walk<'r, 'v> {
     }
 
     fn payloads(&mut self, [old, new]: &'v [Parsed<'_>; 2], has_rule: bool) {
-        let (old_bytes, new_bytes) = (&old.outcome.payload[..], &new.outcome.payload[..]);
+        let old_bytes = &old.outcome.payload[..];
+        let new_bytes = &new.outcome.payload[..];
         if let Some(max) = self.rule.payload_bit_errors() {
             return self.bytes_by_bits(old_bytes, new_bytes, max);
         }
@@ -172,7 +175,9 @@ impl<'r, 'v> Walk<'r, 'v> {
         let (kinds, problem) = match (old.array(), new.array()) {
             _ if self.rule.is_exact => (value, None),
             (Some(Ok(old)), Some(Ok(new))) => {
-                let (job, old, new) = (self.job, old.view(), new.view());
+                let job = self.job;
+                let old = old.view();
+                let new = new.view();
                 if let Some(new) = new.shaped_like(old) {
                     return self.arrays(old, new);
                 }
@@ -342,7 +347,8 @@ impl<'r, 'v> Walk<'r, 'v> {
         if self.rule.ignores(&self.steps) {
             return;
         }
-        let (distance, tolerance) = (one.distance(other), self.rule.tolerance(&self.steps));
+        let distance = one.distance(other);
+        let tolerance = self.rule.tolerance(&self.steps);
         if !self.is_tolerated(distance, tolerance) {
             let change = distance.map_or(Kinds::VALUE.into(), |distance| Change::of_numbers(distance, tolerance));
             self.add_difference(Some(old), Some(new), change, None);
@@ -501,7 +507,8 @@ impl<'r, 'v> Walk<'r, 'v> {
         if self.trial_depth == TRIAL_DEPTH_MAX {
             return None;
         }
-        let (steps, trial_depth) = (self.steps.clone(), self.trial_depth + 1);
+        let steps = self.steps.clone();
+        let trial_depth = self.trial_depth + 1;
         let mut walk = Walk { steps, trial_depth, ..Walk::new(self.rule, self.job, self.schema.clone()) };
         walk.values(old, new);
         Some(walk.found)
@@ -530,7 +537,8 @@ pub(crate) fn merge_join<T>(
     new: impl Iterator<Item = T>,
     order: impl Fn(&T, &T) -> Ordering,
 ) -> impl Iterator<Item = (Option<T>, Option<T>)> {
-    let (mut old, mut new) = (old.peekable(), new.peekable());
+    let mut old = old.peekable();
+    let mut new = new.peekable();
     std::iter::from_fn(move || {
         let order = match (old.peek(), new.peek()) {
             (None, None) => return None,

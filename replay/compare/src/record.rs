@@ -75,7 +75,8 @@ impl<'a> Record<'a> {
         let differences = compared.differences.iter().map(|(location, found)| {
             let example = found.largest.as_ref().unwrap_or(&found.example);
             let texts = [&example.old, &example.new, &example.note].map(Option::as_deref);
-            let (path, keys) = (&*location.path, Cow::from(&found.keys));
+            let path = &*location.path;
+            let keys = Cow::from(&found.keys);
             AtPath { digest: location.digest(), path, change: found.change, texts, keys, status: None }
         });
         let tolerated = compared.tolerated.iter().map(|(path, (measure, value))| (&**path, *measure, *value));
@@ -114,9 +115,11 @@ impl<'a> Record<'a> {
 
     /// The job with its difference at one path.
     pub(crate) fn at(&self, job: Job, found: &AtPath) -> JobDifference {
-        let ((measure, value), [old, new, note]) =
-            (found.change.size(), found.texts.map(|text| text.map(str::to_owned)));
-        let (schema, path, measure) = (Some(self.schema.to_owned()), Some(found.path.to_owned()), Some(measure));
+        let (measure, value) = found.change.size();
+        let [old, new, note] = found.texts.map(|text| text.map(str::to_owned));
+        let schema = Some(self.schema.to_owned());
+        let path = Some(found.path.to_owned());
+        let measure = Some(measure);
         let changed_paths = self.changes().count() as u64;
         let row = JobDifference::new(job, Class::Changed);
         JobDifference { schema, path, measure, value, old, new, note, changed_paths, ..row }

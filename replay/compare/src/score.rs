@@ -115,7 +115,8 @@ impl Score {
         let margin = self.settings.not_worse_by?;
         let Estimate { jobs, low, high, .. } = self.overall.unwrap_or_default();
         let [one, other] = [low, high].map(|end| -self.settings.gain(end));
-        let (loss_min, loss_max) = (one.min(other), one.max(other));
+        let loss_min = one.min(other);
+        let loss_max = one.max(other);
         if jobs >= JOB_COUNT_MIN && loss_min > margin {
             let worse = format!("the mean score is worse by at least {}, the limit is {margin}", number(loss_min));
             return Some((ScoreCheck::Worse, worse));
@@ -149,7 +150,8 @@ impl Score {
     /// The settings and figures, without any data of the jobs.
     #[must_use]
     pub fn without_jobs(&self) -> Self {
-        let (settings, expected) = (self.settings.clone(), self.expected.clone());
+        let settings = self.settings.clone();
+        let expected = self.expected.clone();
         Self {
             settings,
             expected,
@@ -239,7 +241,8 @@ impl Scores {
         if let Some(wrong) = scores.iter().find(|score| !(-SCORE_MAX..=SCORE_MAX).contains(*score)) {
             return self.add_unjudged(job, &format!("the score is {wrong:e}, expected a number within ±{SCORE_MAX:e}"));
         }
-        let (score, [old_score, new_score]) = (&mut self.score, scores);
+        let score = &mut self.score;
+        let [old_score, new_score] = scores;
         score.jobs.push((job, scores));
         if score.settings.not_worse_by.is_some() {
             self.inputs.add(Some(input), score.settings.by.as_deref().zip(group));

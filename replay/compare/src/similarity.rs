@@ -9,13 +9,17 @@ pub(crate) fn cosine<I: Iterator<Item = f64> + Clone>(old: I, new: I) -> f64 {
     }
     // Scale first, because squares of very large or small numbers overflow or underflow.
     let scale = |vector: I| vector.fold(0.0, |largest: f64, value| largest.max(value.abs()));
-    let (old_scale, new_scale) = (scale(old.clone()), scale(new.clone()));
+    let old_scale = scale(old.clone());
+    let new_scale = scale(new.clone());
     if old_scale == 0.0 || new_scale == 0.0 {
         return 0.0;
     }
-    let (mut product, mut old_square, mut new_square) = (0.0, 0.0, 0.0);
+    let mut product = 0.0;
+    let mut old_square = 0.0;
+    let mut new_square = 0.0;
     for (old, new) in old.zip(new) {
-        let (old, new) = (old / old_scale, new / new_scale);
+        let old = old / old_scale;
+        let new = new / new_scale;
         product += old * new;
         old_square += old * old;
         new_square += new * new;

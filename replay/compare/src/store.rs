@@ -84,7 +84,8 @@ impl<F: Read + Write + Seek> Store<F> {
             self.file.read_exact(bytes)
         };
         let offset = span.position % PAGE_SIZE;
-        let (start, range) = (span.position - offset, offset as usize..offset as usize + span.size());
+        let start = span.position - offset;
+        let range = offset as usize..offset as usize + span.size();
         if range.end > PAGE_SIZE as usize {
             let mut bytes = vec![0; span.size()];
             return read(span.position, &mut bytes).map(|()| bytes);
@@ -146,13 +147,17 @@ fn parsed(mut rest: Bytes) -> Option<(Outcome, Vec<Span>)> {
         }
     });
     let layout = dtype?.zip(shape?).map(|(dtype, shape)| Layout { dtype, shape });
-    let (appended_ms, replay_created_ms) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
+    let appended_ms = rest.try_get_u64_le().ok()?;
+    let replay_created_ms = rest.try_get_u64_le().ok()?;
     let run_us = Some(rest.try_get_u64_le().ok()?).filter(|time| *time != NO_TIME);
     let count = rest.try_get_u32_le().ok()?;
     let span = |_| Some(Span { position: rest.try_get_u64_le().ok()?, size: rest.try_get_u32_le().ok()? });
     let spans = (0..count).map(span).collect::<Option<_>>()?;
-    let (schema, artifacts, failure) = (schema??, artifacts??, failure?);
-    let (payload, contents) = (rest, Vec::new());
+    let schema = schema??;
+    let artifacts = artifacts??;
+    let failure = failure?;
+    let payload = rest;
+    let contents = Vec::new();
     Some((
         Outcome { schema, payload, artifacts, contents, layout, failure, appended_ms, replay_created_ms, run_us },
         spans,

@@ -170,7 +170,8 @@ impl Counts {
             return Some("no job succeeded in both versions, so nothing was compared".to_owned());
         }
         self.is_mostly_unchecked().then(|| {
-            let (unchecked, jobs) = (self.unchecked, counted(succeeded, "job"));
+            let unchecked = self.unchecked;
+            let jobs = counted(succeeded, "job");
             format!("nothing was compared in {unchecked} of {jobs}: every value is ignored by the rules or is noise")
         })
     }
@@ -341,7 +342,8 @@ impl Summary {
         let counts = &self.counts;
         // The denominators are chosen so that jobs that were not compared neither dilute bad rates nor inflate good
         // ones.
-        let (all, compared) = (counts.jobs, counts.jobs - counts.missing - counts.only_new);
+        let all = counts.jobs;
+        let compared = counts.jobs - counts.missing - counts.only_new;
         let succeeded = counts.both_succeeded();
         let with_rate = [
             ("both_succeeded", "both_succeeded_rate", succeeded, counts.selected()),

@@ -293,7 +293,8 @@ impl Verdict {
         }
         self.add_paths();
         if counts.over_limit > 0 {
-            let (over, jobs) = (count(counts.over_limit), counted(counts.selected(), "job"));
+            let over = count(counts.over_limit);
+            let jobs = counted(counts.selected(), "job");
             self.add(Changed, format!("{over} of {jobs} differ by more than a rule allows"));
         }
         if counts.changed > 0 {

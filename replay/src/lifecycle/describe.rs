@@ -205,7 +205,8 @@ async fn read_window(
     visit: &mut impl FnMut(&JobResult<'_>),
     progress: ProgressFn<'_>,
 ) -> Result<bool, Error> {
-    let (mut all, mut is_unreadable) = (Vec::new(), false);
+    let mut all = Vec::new();
+    let mut is_unreadable = false;
     for topic in topics {
         match spans(client, &topic, From::Time(since_ms)).await {
             Ok(found) => all.extend(found.into_iter().filter(|span| span.record_count() > 0)),
@@ -236,7 +237,8 @@ async fn read_backwards(
     mut size_left: u64,
     visit: &mut impl FnMut(&JobResult<'_>),
 ) -> Result<bool, Error> {
-    let (mut end, mut step) = (span.offsets.end, FIRST_STEP_COUNT);
+    let mut end = span.offsets.end;
+    let mut step = FIRST_STEP_COUNT;
     while end > span.offsets.start && size_left > 0 {
         let start = end.saturating_sub(step).max(span.offsets.start);
         let size = Span { offsets: start..end, ..span.clone() }.read(client, size_left, visit).await?;

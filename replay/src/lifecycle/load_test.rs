@@ -182,8 +182,11 @@ impl LoadTestRun {
         worker_count: u32,
         progress: ProgressFn<'_>,
     ) -> Result<Measured, Error> {
-        let (id, topic) = (done.id(), self.spec.source.clone());
-        let (mut figures, mut first_error, mut period_ms) = (Figures::default(), None, None);
+        let id = done.id();
+        let topic = self.spec.source.clone();
+        let mut figures = Figures::default();
+        let mut first_error = None;
+        let mut period_ms = None;
         let mut visit = |result: &JobResult<'_>| {
             if result.replay_id != id {
                 return;

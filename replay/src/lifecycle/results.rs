@@ -48,9 +48,11 @@ impl Span {
         size_max: u64,
         visit: &mut impl FnMut(&JobResult<'_>),
     ) -> Result<u64, Error> {
-        let (mut offset, mut size) = (self.offsets.start, 0);
+        let mut offset = self.offsets.start;
+        let mut size = 0;
         while offset < self.offsets.end && size < size_max {
-            let (topic, partition) = (self.topic.clone(), self.partition);
+            let topic = self.topic.clone();
+            let partition = self.partition;
             let fetch = wire::Fetch { topic, partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
             let fetched = client.fetch_raw(fetch).await?;
             if fetched.batches.is_empty() {

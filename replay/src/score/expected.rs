@@ -92,7 +92,8 @@ fn insert(rows: &mut Rows, id: &str, row: Map<String, Value>) -> Result<(), Stri
 
 /// Also reads one array of objects.
 fn json_rows(text: &str) -> Result<Rows, String> {
-    let (mut rows, mut number) = (Rows::new(), 0_u64);
+    let mut rows = Rows::new();
+    let mut number = 0_u64;
     for value in serde_json::Deserializer::from_str(text).into_iter::<Value>() {
         let records = match value.map_err(|error| format!("invalid JSON: {error}"))? {
             Value::Array(records) => records,

@@ -104,7 +104,8 @@ async fn measure(arguments: &Arguments) {
         }
     };
     let client = Client::connect(Options::new([address], token)).await.unwrap();
-    let (begin, cpu) = (Instant::now(), cpu_seconds());
+    let begin = Instant::now();
+    let cpu = cpu_seconds();
     let count = match arguments.case.as_str() {
         "publish" => publish(&client, arguments).await,
         "single" => single(&client, arguments).await,
@@ -113,7 +114,8 @@ async fn measure(arguments: &Arguments) {
         "work-many" => work_many(&client, arguments).await,
         other => panic!("unknown case {other}"),
     };
-    let (seconds, cpu) = (begin.elapsed().as_secs_f64(), cpu_seconds() - cpu);
+    let seconds = begin.elapsed().as_secs_f64();
+    let cpu = cpu_seconds() - cpu;
     println!(
         "{} {} B: {:.0}/s, {:.3} us of client CPU each, {:.2} us each",
         arguments.case,

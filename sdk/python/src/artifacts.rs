@@ -36,7 +36,8 @@ pub fn find_artifact(client: &Client, jobs_topic: String, digest: [u8; 32]) -> P
 
 #[pyfunction]
 pub fn get_artifact(client: &Client, artifact: &str, file: PathBuf) -> PyResult<Pending> {
-    let (client, artifact) = (client.inner()?.clone(), artifact_of(artifact)?);
+    let client = client.inner()?.clone();
+    let artifact = artifact_of(artifact)?;
     Ok(Pending::new(async move { client.get_artifact(&artifact, &file, &|_, _| {}).await }))
 }
 
@@ -55,7 +56,8 @@ impl<'py> IntoPyObject<'py> for Content {
 
 #[pyfunction]
 pub fn read_artifact(client: &Client, artifact: &str) -> PyResult<Pending> {
-    let (client, artifact) = (client.inner()?.clone(), artifact_of(artifact)?);
+    let client = client.inner()?.clone();
+    let artifact = artifact_of(artifact)?;
     Ok(Pending::new(async move {
         let mut reader = client.artifact_reader(&artifact).await?;
         let mut content = Vec::with_capacity(reader.size().min(PREALLOCATED_SIZE_MAX) as usize);
@@ -82,7 +84,8 @@ pub fn write_artifact(client: &Client, jobs_topic: String) -> PyResult<Pending> 
 #[pymethods]
 impl ArtifactWriter {
     fn write(&self, piece: &[u8]) -> PyResult<Pending> {
-        let (shared, piece) = (self.0.get()?.clone(), Bytes::copy_from_slice(piece));
+        let shared = self.0.get()?.clone();
+        let piece = Bytes::copy_from_slice(piece);
         Ok(Pending::new(async move {
             let mut slot = shared.lock().await;
             let mut writer = slot.take().ok_or(Error::Closed)?;

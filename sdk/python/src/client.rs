@@ -212,7 +212,8 @@ impl Client {
     }
 
     fn offset_at(&self, topic: String, partition: u32, start: &Bound<'_, PyAny>) -> PyResult<Pending> {
-        let (client, start) = (self.0.get()?.clone(), From::without_position(&topic, start)?);
+        let client = self.0.get()?.clone();
+        let start = From::without_position(&topic, start)?;
         Ok(Pending::new(async move { client.list_offsets(&topic, partition, start).await }))
     }
 
@@ -244,7 +245,8 @@ impl Client {
         stop_at_end: bool,
         references: bool,
     ) -> PyResult<Pending> {
-        let (client, start) = (self.0.get()?.clone(), From::of(&topic, start)?);
+        let client = self.0.get()?.clone();
+        let start = From::of(&topic, start)?;
         let options = ConsumerOptions { partitions, stop_at_end, ..Default::default() };
         Ok(Pending::new(async move {
             let opened = match start {
@@ -265,7 +267,8 @@ impl Client {
         commit_interval: Option<f64>,
         references: bool,
     ) -> PyResult<Pending> {
-        let (client, from) = (self.0.get()?.clone(), From::without_position(&topic, start)?);
+        let client = self.0.get()?.clone();
+        let from = From::without_position(&topic, start)?;
         let commit_interval = commit_interval.map(|seconds| seconds_of("commit_interval", seconds)).transpose()?;
         let mut options = GroupOptions { from, commit_interval, ..Default::default() };
         if let Some(seconds) = session {
@@ -300,7 +303,8 @@ impl Client {
         schemas: Vec<String>,
         operator_limits: (u64, f64),
     ) -> PyResult<Pending> {
-        let (client, hook) = (self.0.get()?.clone(), silence.and_then(Silence::take));
+        let client = self.0.get()?.clone();
+        let hook = silence.and_then(Silence::take);
         let replays = match replays {
             "no" => Replays::No,
             "also" => Replays::Also,

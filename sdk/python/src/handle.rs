@@ -110,7 +110,8 @@ impl JobHandle {
     }
 
     fn follow(&self, result: Option<&Event>, timeout: f64) -> PyResult<Pending> {
-        let (job, timeout) = (self.0.get()?.clone(), seconds_of("timeout", timeout)?);
+        let job = self.0.get()?.clone();
+        let timeout = seconds_of("timeout", timeout)?;
         let known = result.map(|result| JobOutcome::Result(result.inner().clone().into()));
         Ok(Pending::new(async move {
             let own = match known {

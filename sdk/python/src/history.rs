@@ -114,7 +114,8 @@ impl Log {
         offsets: &Range<u64>,
         visit: &mut impl FnMut(Stored<'_>),
     ) -> Result<usize, DecodeError> {
-        let (stamps, mut size) = (decode_stamps(&batch.stamps, batch.header.record_count)?, 0);
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?;
+        let mut size = 0;
         records::<DecodeError>(batch, |index, record| {
             let offset = batch.header.base_offset.0 + u64::from(index);
             if offsets.contains(&offset) {
@@ -172,10 +173,13 @@ impl PartitionHistory {
             ..jobs.offset_at(until_ms.map_or(Start::Latest, Start::Time)).await?;
         let first = results.offset_at(Start::Time(since_ms.saturating_sub(limits::CLOCK_SKEW_MS_MAX))).await?;
         let mut unscanned = first..results.offset_at(Start::Latest).await?;
-        let (mut blocks, mut accounted, mut unanswered) = (Vec::new(), RoaringTreemap::new(), RoaringTreemap::new());
+        let mut blocks = Vec::new();
+        let mut accounted = RoaringTreemap::new();
+        let mut unanswered = RoaringTreemap::new();
         unanswered.insert_range(unread.clone());
         while !unscanned.is_empty() && !unanswered.is_empty() {
-            let (start, mut answered) = (unscanned.start, RoaringTreemap::new());
+            let start = unscanned.start;
+            let mut answered = RoaringTreemap::new();
             let note = |result: Stored<'_>| {
                 if let Some(stamp) = jobs.own_stamp(&result)
                     && unanswered.remove(stamp.offset)
@@ -187,7 +191,9 @@ impl PartitionHistory {
             results.read(&mut unscanned, note).await?;
             blocks.extend((!answered.is_empty()).then_some((start..unscanned.start, answered)));
         }
-        let (chunk, needed, moved) = (BTreeMap::new(), Vec::new(), until_ms.is_none().then(RoaringTreemap::new));
+        let chunk = BTreeMap::new();
+        let needed = Vec::new();
+        let moved = until_ms.is_none().then(RoaringTreemap::new);
         Ok(Self {
             jobs,
             results,
@@ -210,7 +216,8 @@ impl PartitionHistory {
         if self.chunk.is_empty() {
             return Ok(None);
         }
-        let (mut rows, mut size) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut size = 0;
         while let Some(offsets) = self.needed.last_mut().filter(|_| size < CHUNK_SIZE) {
             let join = |result: Stored<'_>| {
                 if let Some(job) = self.jobs.own_stamp(&result).and_then(|stamp| self.chunk.remove(&stamp.offset)) {
@@ -236,7 +243,8 @@ impl PartitionHistory {
                 self.unread = self.unread.end..self.jobs.offset_at(Start::Latest).await?;
             }
         }
-        let (mut size, only) = (0, self.moved.as_ref().filter(|_| self.is_past_end));
+        let mut size = 0;
+        let only = self.moved.as_ref().filter(|_| self.is_past_end);
         while !self.unread.is_empty() && self.chunk.len() < CHUNK_COUNT && size < CHUNK_SIZE {
             let add = |job: Stored<'_>| {
                 let row = Row::new(&job);
@@ -259,7 +267,8 @@ impl PartitionHistory {
         while let Some((last, _)) = self.chunk.last_key_value() {
             let nearby = self.chunk.range(last.saturating_sub(u64::from(limits::JOB_LIST_COUNT_MAX) - 1)..).next();
             let limit = nearby.map_or(0, |(first, _)| last - first) as u32 + 1;
-            let (topic, partition) = (self.jobs.topic.topic.clone(), self.jobs.partition);
+            let topic = self.jobs.topic.topic.clone();
+            let partition = self.jobs.partition;
             let request = wire::ListJobs { topic, partition, limit, cursor: Some(last + 1), ..Default::default() };
             let (Body::JobList(page), _) = self.jobs.client.request(Body::ListJobs(request.into()), Vec::new()).await?
             else {

@@ -183,7 +183,8 @@ impl Job {
 
     #[pyo3(signature = (result, results_topic = None))]
     fn complete(&self, result: &NewEvent, results_topic: Option<String>) -> PyResult<Pending> {
-        let (topic, result) = (results_topic.unwrap_or_else(|| self.results_topic.to_string()), result.result());
+        let topic = results_topic.unwrap_or_else(|| self.results_topic.to_string());
+        let result = result.result();
         if topic.is_empty() {
             return Err(error::invalid("results_topic", "is required, because the job's topic has no results topic"));
         }
@@ -197,7 +198,9 @@ impl Job {
     }
 
     fn fire(&self, worst_case: PythonCost, repeatable: bool, silence: Option<&Silence>) -> PyResult<Pending> {
-        let (held, worst_case, hook) = (self.held.get()?, cost_of(worst_case)?, silence.and_then(Silence::take));
+        let held = self.held.get()?;
+        let worst_case = cost_of(worst_case)?;
+        let hook = silence.and_then(Silence::take);
         let job = held.job().clone();
         let worker = held.worker.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // For every pulse, because the application may have reset a signal to its default action.

@@ -66,7 +66,8 @@ struct ListedJob {
 impl ListedJob {
     fn new(job: wire::JobSummary, is_followed: bool) -> Self {
         let final_state = is_followed.then(|| JobPage::final_state_name(&job));
-        let (state, ended_ms) = (JobPage::state_name(&job), job.result.as_ref().map(|result| result.time_ms));
+        let state = JobPage::state_name(&job);
+        let ended_ms = job.result.as_ref().map(|result| result.time_ms);
         let result = job.result.unwrap_or_default();
         Self {
             partition: job.partition,

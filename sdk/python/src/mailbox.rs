@@ -74,7 +74,8 @@ impl Mailbox {
 
     /// Starts `work`, and returns its outcome if that is ready immediately.
     pub fn start(&self, number: u64, mut work: Work) -> PyResult<Option<Outcome>> {
-        let (shared, runtime) = (self.shared.get()?, &Process::current().runtime);
+        let shared = self.shared.get()?;
+        let runtime = &Process::current().runtime;
         let _runtime = runtime.enter();
         if let Some(outcome) = (&mut work).now_or_never() {
             return Ok(Some(outcome.into()));

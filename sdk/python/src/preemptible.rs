@@ -43,7 +43,8 @@ impl<T: Send> PreemptibleLock<T> {
         &self,
         mut next: impl for<'a> FnMut(&'a mut T) -> BoxFuture<'a, Result<R, Error>> + Send,
     ) -> Result<Option<R>, Error> {
-        let (mut preemptions, mut closed) = (self.preemptions.subscribe(), self.closed.subscribe());
+        let mut preemptions = self.preemptions.subscribe();
+        let mut closed = self.closed.subscribe();
         let retries = async {
             loop {
                 drop(preemptions.wait_for(|count| *count == 0).await);

@@ -42,7 +42,8 @@ pub struct Prefetch {
 impl Prefetch {
     pub fn new(slots: Slots) -> Self {
         let handler_us = AtomicU64::new(PREFETCH_TIME.as_micros() as u64);
-        let (taken_count, is_watched) = (AtomicU64::new(0), AtomicBool::new(false));
+        let taken_count = AtomicU64::new(0);
+        let is_watched = AtomicBool::new(false);
         Self { handler_count: slots.count(), slots, handler_us, payload_size: 0.into(), taken_count, is_watched }
     }
 

@@ -40,7 +40,8 @@ pub struct Process {
 
 impl Process {
     pub fn current() -> &'static Self {
-        let (generation, mut slot) = (GENERATION.load(Ordering::Relaxed), FIRST.get_or_init(Self::new));
+        let generation = GENERATION.load(Ordering::Relaxed);
+        let mut slot = FIRST.get_or_init(Self::new);
         while slot.generation != generation {
             slot = slot.child.get_or_init(|| Box::new(Self::new()));
         }
@@ -49,7 +50,8 @@ impl Process {
 
     /// As [`Process::current`], but `None` if this process has not used the client: no threads are started.
     pub fn started() -> Option<&'static Self> {
-        let (generation, mut slot) = (GENERATION.load(Ordering::Relaxed), FIRST.get()?);
+        let generation = GENERATION.load(Ordering::Relaxed);
+        let mut slot = FIRST.get()?;
         while slot.generation != generation {
             slot = slot.child.get()?;
         }

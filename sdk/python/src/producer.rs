@@ -79,7 +79,8 @@ impl Producer {
     }
 
     fn publish(&self, event: &NewEvent) -> PyResult<Pending> {
-        let (producer, event) = (self.0.get()?.clone(), event.event().clone());
+        let producer = self.0.get()?.clone();
+        let event = event.event().clone();
         Ok(Pending::new(async move { producer.publish(event).await.map(Receipt::from) }))
     }
 
@@ -114,7 +115,8 @@ impl Producer {
     }
 
     fn send(&self, event: &NewEvent) -> PyResult<Pending> {
-        let (producer, event) = (self.0.get()?.clone(), event.event().clone());
+        let producer = self.0.get()?.clone();
+        let event = event.event().clone();
         Ok(Pending::new(async move { Ok(Delivery::new(producer.send(event).await?)) }))
     }
 
@@ -124,7 +126,8 @@ impl Producer {
     }
 
     fn close(&self, grace: f64) -> PyResult<Pending> {
-        let (producer, grace) = (self.0.get()?.clone(), seconds_of("grace", grace)?);
+        let producer = self.0.get()?.clone();
+        let grace = seconds_of("grace", grace)?;
         Ok(Pending::new(async move { Ok(producer.close_within(grace).await) }))
     }
 }

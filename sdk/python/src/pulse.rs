@@ -86,8 +86,10 @@ impl Pulse {
             pulse.abandon();
             return Err(Error::LeaseLost.into());
         };
-        let ((block, blocks), (ended, hook_error)) = (watch::channel(Block::default()), watch::channel(None));
-        let (signal, has_hook) = (pulse.signal().clone(), hook.is_some() || gateway.hook().is_some());
+        let (block, blocks) = watch::channel(Block::default());
+        let (ended, hook_error) = watch::channel(None);
+        let signal = pulse.signal().clone();
+        let has_hook = hook.is_some() || gateway.hook().is_some();
         gateway.set_block(Some(signal.clone()));
         tokio::spawn(async move {
             ended.send_replace(supervise(pulse, &gateway, hook, blocks).await);
@@ -107,7 +109,8 @@ async fn supervise(
     hook: Option<Hook>,
     mut blocks: watch::Receiver<Block>,
 ) -> Option<String> {
-    let (signal, gateway_hook) = (pulse.signal().clone(), gateway.hook());
+    let signal = pulse.signal().clone();
+    let gateway_hook = gateway.hook();
     let _is_entered = blocks.wait_for(|block| block.may_have_started || block.has_left).await.is_ok();
     let is_interrupted = tokio::select! {
         biased;
@@ -185,8 +188,10 @@ impl Pulse {
     }
 
     fn interrupted(&self, timeout: f64) -> PyResult<Pending> {
-        let (handle, limit) = (self.0.get()?, seconds_of("seconds", timeout)?);
-        let (signal, mut blocks) = (handle.signal.clone(), handle.block.subscribe());
+        let handle = self.0.get()?;
+        let limit = seconds_of("seconds", timeout)?;
+        let signal = handle.signal.clone();
+        let mut blocks = handle.block.subscribe();
         Ok(Pending::new(async move {
             tokio::select! {
                 _ = blocks.wait_for(|block| block.has_left) => {}
@@ -207,7 +212,9 @@ impl Pulse {
     }
 
     fn leave(&self, used: Option<PythonCost>, failure: Option<String>) -> PyResult<Pending> {
-        let (handle, used, interruption) = (self.0.get()?, used.map(cost_of).transpose()?, self.interruption()?);
+        let handle = self.0.get()?;
+        let used = used.map(cost_of).transpose()?;
+        let interruption = self.interruption()?;
         handle.block.send_modify(|block| *block = Block { has_left: true, used, interruption, failure, ..*block });
         let mut hook_error = handle.hook_error.clone();
         Ok(Pending::new(async move {

@@ -63,7 +63,8 @@ pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyRe
 
 #[pyfunction]
 pub fn resolve_payload(client: &Client, event: &Event) -> PyResult<Pending> {
-    let (client, event) = (client.inner()?.clone(), event.inner().clone());
+    let client = client.inner()?.clone();
+    let event = event.inner().clone();
     Ok(Pending::new(async move { client.resolve_payload(event).await.map(Event::from) }))
 }
 

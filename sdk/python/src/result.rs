@@ -309,8 +309,10 @@ async fn write_results(
     flush: Arc<Flush>,
     handler_count: usize,
 ) {
-    let (mut received, mut in_flight) = (Vec::<(Arc<Shared>, NewEvent)>::new(), FuturesUnordered::new());
-    let (mut is_open, mut due) = (true, Instant::now());
+    let mut received = Vec::<(Arc<Shared>, NewEvent)>::new();
+    let mut in_flight = FuturesUnordered::new();
+    let mut is_open = true;
+    let mut due = Instant::now();
     while is_open || !in_flight.is_empty() {
         let may_flush = in_flight.len() < handler_count;
         let flushed = async { if may_flush { flush.requested.notified().await } else { pending().await } };
@@ -398,7 +400,8 @@ impl ResultPublisher {
 #[pymethods]
 impl JobResult {
     fn publish(&self, result: &event::NewEvent) -> PyResult<Pending> {
-        let (shared, result) = (self.0.get()?.clone(), result.result());
+        let shared = self.0.get()?.clone();
+        let result = result.result();
         Ok(Pending::uncancellable(async move { shared.publish(result).await }))
     }
 
@@ -419,7 +422,8 @@ impl JobResult {
 
     #[pyo3(signature = (pause = 0.0, not_ready = None))]
     fn end(&self, pause: f64, not_ready: Option<String>) -> PyResult<()> {
-        let (shared, pause) = (self.0.get()?, seconds_of("retry_in", pause)?);
+        let shared = self.0.get()?;
+        let pause = seconds_of("retry_in", pause)?;
         if pause.is_zero() {
             shared.end();
             return Ok(());

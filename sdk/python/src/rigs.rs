@@ -32,7 +32,8 @@ type Allowance<T> = (T, Option<T>);
 type Budget = (Allowance<u64>, Allowance<f64>, Allowance<f64>, u64, Vec<OpenPulse>, String);
 
 fn budget_of(topic: &str, rig: wire::RigState) -> Budget {
-    let (limits, spent) = (rig.budget.unwrap_or_default(), rig.spent.unwrap_or_default());
+    let limits = rig.budget.unwrap_or_default();
+    let spent = rig.spent.unwrap_or_default();
     let whole = |micros: u64| micros as f64 / MICRO;
     (
         (spent.runs, limits.runs),

@@ -26,7 +26,8 @@ struct Schedule {
 
 impl From<ScheduleStatus> for Schedule {
     fn from(status: ScheduleStatus) -> Self {
-        let (schedule, state) = (status.schedule.unwrap_or_default(), status.state);
+        let schedule = status.schedule.unwrap_or_default();
+        let state = status.state;
         Self {
             overlap: schedule.overlap().as_str_name().trim_start_matches(OVERLAP_PREFIX).to_lowercase(),
             catch_up: schedule.catch_up().as_str_name().trim_start_matches(CATCH_UP_PREFIX).to_lowercase(),

@@ -169,7 +169,8 @@ impl Shutdown {
             has_failed: AtomicBool::new(false),
             fatal_error: Mutex::default(),
         });
-        let (runtime, running) = (&Process::current().runtime, shared.clone());
+        let runtime = &Process::current().runtime;
+        let running = shared.clone();
         let _runtime = runtime.enter();
         let signal_reader = AsyncSocket::from_std(signal_reader)?;
         runtime.spawn(async move {

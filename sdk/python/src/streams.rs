@@ -93,7 +93,8 @@ impl StreamWriter {
     }
 
     fn write(&self, chunk: &[u8]) -> PyResult<Pending> {
-        let (writing, chunk) = (self.0.get()?.clone(), Bytes::copy_from_slice(chunk));
+        let writing = self.0.get()?.clone();
+        let chunk = Bytes::copy_from_slice(chunk);
         Ok(Pending::new(async move { writing.with(|writer| writer.write(chunk).boxed()).await }))
     }
 
@@ -157,7 +158,8 @@ pub fn read_streams(
     stream: Option<String>,
     stop_at_end: bool,
 ) -> PyResult<Pending> {
-    let (client, from) = (client.inner()?.clone(), start_of(&topic, start)?);
+    let client = client.inner()?.clone();
+    let from = start_of(&topic, start)?;
     let options = StreamReaderOptions { stream, from, stop_at_end };
     Ok(Pending::new(async move {
         let reader = Some(client.stream_reader(&topic, options).await?);

@@ -120,7 +120,8 @@ impl Submitter {
     }
 
     fn submit(&self, number: u64, job: &event::NewEvent, retry_of: Option<(String, u32, u64)>) -> PyResult<()> {
-        let (shared, mut job) = (self.0.get()?, job.event().clone());
+        let shared = self.0.get()?;
+        let mut job = job.event().clone();
         if let Some((topic, partition, offset)) = retry_of {
             // `NewEvent::retry_of` would remove the delay and expiry time, but here they are meant for the new run.
             job.headers.extend(retry_headers(&topic, partition, offset));
@@ -151,7 +152,8 @@ impl Submitter {
     }
 
     fn stored(&self, timeout: f64) -> PyResult<Pending> {
-        let (shared, timeout) = (self.0.get()?, seconds_of("timeout", timeout)?);
+        let shared = self.0.get()?;
+        let timeout = seconds_of("timeout", timeout)?;
         shared.flush();
         let mut writes = shared.writes.subscribe();
         Ok(Pending::new(async move {
@@ -167,7 +169,8 @@ impl Submitter {
     }
 
     fn handles(&self) -> PyResult<Pending> {
-        let (shared, (reply, handles)) = (self.0.get()?, oneshot::channel());
+        let shared = self.0.get()?;
+        let (reply, handles) = oneshot::channel();
         shared.flush();
         shared.request(Request::Handles(reply));
         Ok(Pending::new(async move {
@@ -196,8 +199,10 @@ async fn store(
 
 /// Posts each job's outcome to the mailbox, until the submitter is dropped.
 async fn await_results(client: arqon_sdk::Client, mailbox: Poster, mut requests: mpsc::UnboundedReceiver<Request>) {
-    let (mut storing, mut awaiting) = (FuturesUnordered::<Storing>::new(), FuturesUnordered::new());
-    let (mut handles, mut handle_requests) = (BTreeMap::new(), Vec::new());
+    let mut storing = FuturesUnordered::<Storing>::new();
+    let mut awaiting = FuturesUnordered::new();
+    let mut handles = BTreeMap::new();
+    let mut handle_requests = Vec::new();
     loop {
         let ended = tokio::select! {
             biased;

@@ -101,7 +101,8 @@ impl Shared {
     }
 
     fn hold(self: &Arc<Self>, py: Python<'_>, job: arqon_sdk::Job) -> PyResult<Job> {
-        let (running, worker) = (self.running.subscribe(), self.gateway.is_some().then(|| self.clone()));
+        let running = self.running.subscribe();
+        let worker = self.gateway.is_some().then(|| self.clone());
         Job::new(py, job, self.results_topic.clone(), self.keeps_slots, self.stores_reports, running, worker)
     }
 
@@ -134,7 +135,8 @@ impl Worker {
         let approval = worker.approval();
         let admission = worker.admission();
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
-        let (results_topic, running) = (queue.results_topic.as_str().into(), watch::Sender::new(()));
+        let results_topic = queue.results_topic.as_str().into();
+        let running = watch::Sender::new(());
         let stores_reports = queue.format >= Feature::JobReports.format();
         let shared = Arc::new(Shared {
             taking,
@@ -244,7 +246,8 @@ impl Worker {
     }
 
     fn close(&self, grace: f64) -> PyResult<Pending> {
-        let (shared, grace) = (self.0.get()?.clone(), seconds_of("grace", grace)?);
+        let shared = self.0.get()?.clone();
+        let grace = seconds_of("grace", grace)?;
         Ok(Pending::uncancellable(async move { Ok(shared.close(grace).await) }))
     }
 }

@@ -80,7 +80,8 @@ pub(crate) async fn download(
     file: &Path,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<(), Error> {
-    let (path, mut size) = (file.to_owned(), 0);
+    let path = file.to_owned();
+    let mut size = 0;
     let mut output = blocking(file, move || OutputFile::create(&path)).await?;
     while let Some(bytes) = reader.next().await? {
         size += bytes.len() as u64;

@@ -80,7 +80,9 @@ impl ArtifactTopic {
             let batch = seal_batch(digest, half_day, None)?;
             let Some(seal) = self.seal_offset(digest, batch).await? else { continue };
             let partition = partition_of(digest_text(digest).as_bytes(), self.partition_count);
-            let (topic, offset, digest) = (self.topic.clone(), seal.saturating_sub(1), *digest);
+            let topic = self.topic.clone();
+            let offset = seal.saturating_sub(1);
+            let digest = *digest;
             let location = Artifact { topic, partition, offset, time_ms: 0, digest };
             let time_ms = match read_manifest(&self.session.router, &location).await {
                 Ok(manifest) => manifest.time_ms,

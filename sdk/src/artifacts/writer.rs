@@ -212,7 +212,9 @@ impl ArtifactWriter {
             return Ok(first.time_ms);
         }
         // The first response was lost, and the response to the retry has no time.
-        let (topic, partition, offset) = (self.store.topic.clone(), self.partition, first.offset);
+        let topic = self.store.topic.clone();
+        let partition = self.partition;
+        let offset = first.offset;
         let fetch = wire::Fetch { topic, partition, offset, bytes_max: 1, ..Default::default() };
         let fetched = fetch_raw(&self.store.session.router, fetch, None).await?;
         fetched.batches.first().map(|batch| batch.header.time_ms).ok_or_else(lost)

@@ -85,7 +85,8 @@ impl Client {
     /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
     /// use arqon_sdk::{FollowUp, NewEvent};
     /// let shards = (0..100).map(|shard| NewEvent::new(format!("shard {shard}")));
-    /// let (topic, job) = ("merge.jobs".to_owned(), NewEvent::new("merge them"));
+    /// let topic = "merge.jobs".to_owned();
+    /// let job = NewEvent::new("merge them");
     /// let follow_up = FollowUp { topic, job, id: Some("run-7".into()), timeout: None };
     /// let merged = client.submit_join("embed.jobs", shards, follow_up).await?.follow_up.result().await?;
     /// # Ok(()) }
@@ -273,7 +274,9 @@ impl JoinWriter {
             && let Ok(Some(earlier)) = stored.joined_jobs()
             && earlier.jobs.len() != self.jobs.len()
         {
-            let (id, earlier, count) = (self.id.unwrap_or_default(), earlier.jobs.len(), self.jobs.len());
+            let id = self.id.unwrap_or_default();
+            let earlier = earlier.jobs.len();
+            let count = self.jobs.len();
             let reason = format!(
                 "{id:?} already names a join of {earlier} jobs, whose follow-up does not wait for these {count}; use another id"
             );
@@ -286,7 +289,8 @@ impl JoinWriter {
 /// A job as it was stored, if it is still retained and the client may read it.
 async fn stored_event(client: &Client, job: &JobHandle) -> Option<Event> {
     let (topic, partition, offset) = job.location();
-    let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
+    let from = Start::Offset(offset);
+    let partitions = Some(vec![partition]);
     let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
     let event = client.consumer(topic, options).await.ok()?.with_payload_references().next().await.ok()?;
     event.filter(|event| event.offset == offset)

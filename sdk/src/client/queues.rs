@@ -105,7 +105,8 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
-    /// let (mut letters, mut again) = (client.dead_letters("demo.jobs").await?, Vec::new());
+    /// let mut letters = client.dead_letters("demo.jobs").await?;
+    /// let mut again = Vec::new();
     /// println!("{} jobs were dead-lettered", letters.count());
     /// while let Some(letter) = letters.next().await? {
     ///     if letter.headers["arqonbus-dead-reason"].contains("timed out") {

@@ -95,8 +95,9 @@ impl Client {
     /// `AUTHORIZATION_DENIED`, `UPGRADE_UNFINISHED`, or no server responds.
     pub async fn stop_operator(&self, operator_type: &str, now: bool, reason: &str) -> Result<wire::StopStatus, Error> {
         arqon_proto::check_stop_name(operator_type).map_err(invalid_name)?;
-        let (operator_type, reason, id) =
-            (operator_type.to_owned(), reason.to_owned(), rand::random_range(1..=u64::MAX));
+        let operator_type = operator_type.to_owned();
+        let reason = reason.to_owned();
+        let id = rand::random_range(1..=u64::MAX);
         let stop = wire::OperatorStop { operator_type, id, now, reason, ..Default::default() };
         let request = Body::StopOperator(wire::StopOperator { stop: Some(stop) });
         stop_status(self.router().dispatch(request, &[]).await?.0)

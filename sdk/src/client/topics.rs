@@ -76,7 +76,8 @@ impl Client {
     ) -> Result<wire::TopicDescription, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         options.check()?;
-        let (exclusive, results_topic) = (queue.exclusive, queue.results_topic.unwrap_or_default());
+        let exclusive = queue.exclusive;
+        let results_topic = queue.results_topic.unwrap_or_default();
         let config = wire::TopicConfig { exclusive, results_topic, compaction, ..options.config(topic) };
         let create = Body::CreateTopic(wire::CreateTopic { config: Some(config) });
         let what = format!("create topic {topic}");

@@ -200,7 +200,8 @@ impl PartitionReader {
         seek: Option<u64>,
         commands: mpsc::WeakUnboundedSender<Command>,
     ) -> Result<Opened, Error> {
-        let (partition, epoch) = (share.partition, share.epoch);
+        let partition = share.partition;
+        let epoch = share.epoch;
         let mut description = self.router.describe_with_retries(&self.topic).await?;
         if description.partitions.len() <= partition as usize || description.topic_id != self.topic_id {
             description = self.router.describe_fresh(&self.topic).await?;
@@ -244,7 +245,8 @@ impl GroupConsumer {
         options: GroupOptions,
         loader: Arc<PayloadLoader>,
     ) -> Result<Self, Error> {
-        let (min, max) = (limits::CONSUMER_SESSION_MS_MIN, limits::CONSUMER_SESSION_MS_MAX);
+        let min = limits::CONSUMER_SESSION_MS_MIN;
+        let max = limits::CONSUMER_SESSION_MS_MAX;
         if !(u128::from(min)..=u128::from(max)).contains(&options.session.as_millis()) {
             return Err(Error::invalid(
                 "session",
@@ -258,7 +260,8 @@ impl GroupConsumer {
             ));
         }
         let description = router.describe_fresh(topic).await?;
-        let (topic, topic_id): (Arc<str>, _) = (description.topic.as_str().into(), description.topic_id.clone());
+        let topic: Arc<str> = description.topic.as_str().into();
+        let topic_id = description.topic_id.clone();
         let (sender, assignment_watch) = watch::channel(Assignment::default());
         let (commands, command_queue) = mpsc::unbounded_channel();
         let progresses = ProgressMap::default();
@@ -410,7 +413,8 @@ impl GroupConsumer {
         };
         self.returned.retain(|(partition, epoch)| assignment_watch(*partition, *epoch).is_some());
         self.releasing.retain(|(progress, _)| assignment_watch(progress.partition, progress.epoch).is_some());
-        let (mut lost, mut revoked) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut revoked = Vec::new();
         let has_ended =
             |partition: u32, owned: &Owned| assignment_watch(partition, owned.epoch).is_none_or(|share| share.ends);
         let ended = self.owned.iter().filter(|(partition, owned)| has_ended(**partition, owned));
@@ -440,7 +444,8 @@ impl GroupConsumer {
         }
         let mut assigned = Vec::new();
         for share in &shares {
-            let (partition, epoch) = (share.partition, share.epoch);
+            let partition = share.partition;
+            let epoch = share.epoch;
             if self.owned.contains_key(&partition) {
                 continue;
             }

@@ -293,13 +293,16 @@ impl Member {
             ..Default::default()
         };
         let commits = commit_batch.progresses.iter().map(commit).collect();
-        let (sequence, returned, sync) = (state.sequence, commit_batch.returned.clone(), self.sync(state));
+        let sequence = state.sequence;
+        let returned = commit_batch.returned.clone();
+        let sync = self.sync(state);
         let pending = self.send_sync(state, wire::ConsumerSync { sequence, commits, returned, leaving, ..sync });
         Some((commit_batch, pending))
     }
 
     fn send_sync(&self, state: &State, sync: wire::ConsumerSync) -> PendingSync {
-        let (router, join_count) = (self.router.clone(), state.join_count);
+        let router = self.router.clone();
+        let join_count = state.join_count;
         let what = format!("group {} of {}", self.group, self.topic);
         async move {
             let wait_ms = sync.wait_ms;

@@ -220,7 +220,8 @@ impl Reader {
         let mut chunks = Vec::new();
         let mut next = self.next;
         for batch in split_batches(payload, &what)? {
-            let (base, after) = (batch.header.base_offset.0, batch.header.next_offset().0);
+            let base = batch.header.base_offset.0;
+            let after = batch.header.next_offset().0;
             if base > next.max(fetched.compacted_end) {
                 return Err(self.gap(next, base));
             }

@@ -98,7 +98,8 @@ impl DeadLetters {
                 }
                 self.fetched.pop();
             }
-            let (topic, partition) = (self.topic.to_string(), letters.partition);
+            let topic = self.topic.to_string();
+            let partition = letters.partition;
             let fetch = wire::Fetch { topic, partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
             let batches = match fetch_raw(&self.router, fetch, None).await {
                 Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. }) if details.log_start > offset => {

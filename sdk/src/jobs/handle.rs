@@ -145,14 +145,18 @@ impl JobHandle {
     /// `OFFSET_OUT_OF_RANGE` if nothing was published at this offset, `TOPIC_RECREATED`, missing permission or timeout.
     pub async fn describe(&self) -> Result<JobDescription, Error> {
         let (topic_id, recoveries) = self.topic_identity().await?;
-        let (topic, partition, offset) = (self.topic.to_string(), self.partition, self.offset);
+        let topic = self.topic.to_string();
+        let partition = self.partition;
+        let offset = self.offset;
         let request = wire::DescribeJob { topic, partition, offset, topic_id, recoveries, ..Default::default() };
         self.request_job(Body::DescribeJob(request), "describe").await
     }
 
     /// The latest runs of up to 1,000 jobs of this job's partition, by job. An older cluster reports none.
     pub(super) async fn latest_runs(&self, jobs: &BTreeSet<u64>) -> Result<BTreeMap<u64, u64>, Error> {
-        let (topic, partition, offset) = (self.topic.to_string(), self.partition, self.offset);
+        let topic = self.topic.to_string();
+        let partition = self.partition;
+        let offset = self.offset;
         let request = wire::DescribeJob {
             topic,
             partition,
@@ -186,7 +190,10 @@ impl JobHandle {
     pub async fn cancel(&self, reason: impl Into<String>) -> Result<bool, Error> {
         JobScope::require_effects("cancel a job")?;
         let (topic_id, recoveries) = self.topic_identity().await?;
-        let (topic, partition, offset, reason) = (self.topic.to_string(), self.partition, self.offset, reason.into());
+        let topic = self.topic.to_string();
+        let partition = self.partition;
+        let offset = self.offset;
+        let reason = reason.into();
         let request = wire::CancelJob { topic, partition, offset, reason, topic_id, recoveries };
         Ok(self.request_job(Body::CancelJob(request), "cancel").await?.cancelled)
     }
@@ -241,7 +248,8 @@ impl JobHandle {
 
     /// Registers a wait for the result, or returns the outcome if there is nothing to wait for in a results topic.
     async fn begin_wait(&self) -> Result<ControlFlow<JobOutcome, (Wait, Search)>, Error> {
-        let (mut offset, mut is_finished) = (self.offset, false);
+        let mut offset = self.offset;
+        let mut is_finished = false;
         if self.time_ms == 0 {
             let known = Box::pin(self.with_retries(|| self.describe())).await?;
             (offset, is_finished) = (known.offset, has_ended(&known));
@@ -276,10 +284,13 @@ impl JobHandle {
         mut wanted: BTreeSet<u64>,
         from: u64,
     ) -> Result<Scan, Error> {
-        let (jobs, mut scan, mut end) = (self.described().await?, Scan { next: from, ..Default::default() }, None);
+        let jobs = self.described().await?;
+        let mut scan = Scan { next: from, ..Default::default() };
+        let mut end = None;
         while !wanted.is_empty() {
             // The first fetch is linearizable, so it covers every write that was acknowledged before it.
-            let (next, listed) = (scan.next, wanted.iter().copied().collect());
+            let next = scan.next;
+            let listed = wanted.iter().copied().collect();
             let found = match source.fetch(&self.router, next, listed, Duration::ZERO, end.is_none(), |_| true).await {
                 Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. }) if details.log_start > next => {
                     scan.next = details.log_start;

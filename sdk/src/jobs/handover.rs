@@ -42,7 +42,8 @@ impl JobHandle {
     /// # Errors
     /// As [`JobHandle::result`], for each step. [`Error::Invalid`] if the steps form a cycle.
     pub async fn follow(&self, mut outcome: JobOutcome, waits: bool) -> Result<(Self, Option<JobOutcome>), Error> {
-        let (mut step, mut visited) = (self.clone(), HashSet::new());
+        let mut step = self.clone();
+        let mut visited = HashSet::new();
         while let Some(link) = outcome.result().and_then(Event::handover) {
             if !visited.insert((link.topic.to_owned(), link.id.to_owned())) {
                 return Err(Error::invalid("result", format!("hands over in a cycle, at the job {:?}", link.id)));

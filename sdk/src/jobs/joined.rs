@@ -81,7 +81,8 @@ impl fmt::Debug for JoinedOutcomes {
 
 impl JoinedOutcomes {
     pub(crate) fn new(router: Arc<Router>, results: Arc<Results>, joined: JoinedJobs) -> Self {
-        let (topic, loaded) = (joined.topic.as_str().into(), VecDeque::new());
+        let topic = joined.topic.as_str().into();
+        let loaded = VecDeque::new();
         Self { router, results, topic, joined, next_index: 0, loaded, replayed: None, live_run: None }
     }
 
@@ -235,9 +236,12 @@ impl JoinedOutcomes {
     async fn ended_states(&self, partition: u32, mut offsets: BTreeSet<u64>) -> Result<BTreeMap<u64, JobState>, Error> {
         let mut states = BTreeMap::new();
         while let Some(last) = offsets.last().filter(|_| offsets.len() >= PAGE_COST) {
-            let (topic, limit, cursor) = (self.topic.to_string(), CHUNK_COUNT as u32, Some(last + 1));
+            let topic = self.topic.to_string();
+            let limit = CHUNK_COUNT as u32;
+            let cursor = Some(last + 1);
             let request = wire::ListJobs { topic, partition, limit, cursor, ..Default::default() };
-            let (jobs, known_count) = (partition_page(&self.router, request).await?.jobs, states.len());
+            let jobs = partition_page(&self.router, request).await?.jobs;
+            let known_count = states.len();
             states.extend(jobs.iter().filter(|job| offsets.remove(&job.offset)).map(|job| (job.offset, job.state())));
             if states.len() - known_count < PAGE_COST {
                 break;

@@ -150,7 +150,8 @@ impl ResultsPartition {
         let what = format!("fetch from {}/{}", self.topic, self.partition);
         let bad = |source: DecodeError| Error::BadData { server: format!("the response to {what}"), source };
         let origin = Origin { topic: self.topic.clone(), tenant: router.tenant(), partition: self.partition };
-        let (mut results, mut next) = (Vec::new(), from);
+        let mut results = Vec::new();
+        let mut next = from;
         for batch in split_batches(payload, &what)? {
             next = batch.header.next_offset().0;
             let mut events = Events::new(origin.clone(), &batch).map_err(bad)?;
@@ -217,7 +218,8 @@ impl Results {
         source: &ResultsPartition,
         time_ms: u64,
     ) -> Result<u64, Error> {
-        let (partition, time_ms) = (self.waiters(source), time_ms - time_ms % OFFSET_STEP_MS);
+        let partition = self.waiters(source);
+        let time_ms = time_ms - time_ms % OFFSET_STEP_MS;
         let offsets = || partition.time_offsets.lock().unwrap_or_else(PoisonError::into_inner);
         let known = || offsets().get(&time_ms).copied();
         if let Some(offset) = known() {

@@ -119,7 +119,8 @@ pub(super) fn is_result_of(result: &Event, jobs: &wire::TopicDescription, offset
 
 /// Copies a result out of the receive buffer, which a caller who keeps the result would otherwise keep too.
 pub(super) fn detached(result: Event) -> Box<Event> {
-    let (payload, key) = (Bytes::copy_from_slice(&result.payload), Bytes::copy_from_slice(&result.key));
+    let payload = Bytes::copy_from_slice(&result.payload);
+    let key = Bytes::copy_from_slice(&result.key);
     Box::new(Event { payload, key, ..result })
 }
 
@@ -356,8 +357,11 @@ mod tests {
             let mut results = order.clone();
             order.chunks_mut(random.random_range(1..4_000)).for_each(|part| part.shuffle(&mut random));
             results.chunks_mut(random.random_range(1..4_000)).for_each(|part| part.shuffle(&mut random));
-            let (mut waiters, mut receivers, mut written) = (Waiters::default(), Vec::new(), 0);
-            let (add_max, write_max) = (random.random_range(50..900), random.random_range(50..900));
+            let mut waiters = Waiters::default();
+            let mut receivers = Vec::new();
+            let mut written = 0;
+            let add_max = random.random_range(50..900);
+            let write_max = random.random_range(50..900);
             let mut pending: Vec<(Round, usize)> = Vec::new();
             for round_count in 0.. {
                 assert!(round_count < 1_000, "seed {seed}: the search makes no progress");
@@ -390,7 +394,9 @@ mod tests {
 
     #[test]
     fn new_waiters_do_not_make_the_client_read_old_results_again() {
-        let (mut waiters, mut log, mut sent_count) = (Waiters::default(), Vec::new(), 0);
+        let mut waiters = Waiters::default();
+        let mut log = Vec::new();
+        let mut sent_count = 0;
         // One job never finishes, and every search starts at offset 0.
         let mut receivers: Vec<_> = (0..2_000).map(|job| wait(&mut waiters, job, 0)).collect();
         for step in 0..200 {

@@ -156,7 +156,8 @@ impl Outcome {
 
     /// Waits for the outcome, following events that moved to other batches. Returns how many were not written.
     pub(crate) async fn unwritten_count(self: Arc<Self>) -> u32 {
-        let (mut left, mut count) = (vec![(self.clone(), self.event_count())], 0);
+        let mut left = vec![(self.clone(), self.event_count())];
+        let mut count = 0;
         while let Some((outcome, event_count)) = left.pop() {
             Delivery::new(EventRef { outcome: outcome.clone(), index: 0 }).settled().await;
             match outcome.known.get() {

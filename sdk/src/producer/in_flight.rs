@@ -384,7 +384,8 @@ impl InFlight {
 
     fn connect(&mut self) {
         self.phase = Phase::Connecting;
-        let (router, target) = (self.router.clone(), self.target.clone());
+        let router = self.router.clone();
+        let target = self.target.clone();
         let end = Instant::now() + router.options.attempt_timeout;
         let what = self.name.clone();
         let epoch_request =
@@ -516,7 +517,9 @@ impl InFlight {
                 vec![Bytes::copy_from_slice(&header.encode()), batch.stamps.clone(), batch.records.clone()]
             }
         };
-        let (id, attempt, sink) = (slot.id, slot.attempt + 1, self.sink.clone());
+        let id = slot.id;
+        let attempt = slot.attempt + 1;
+        let sink = self.sink.clone();
         let reply = Reply::Call(Box::new(move |result| sink(Input::Response { id, attempt, result })));
         let request = connection.start_with_reply(reply, Body::Produce(slot.produce.clone()), &pieces)?;
         slot.state = State::Sent;
@@ -537,7 +540,9 @@ impl InFlight {
             let slot = &self.slots[index];
             if let Some(sent) = slot.sent.as_ref().filter(|sent| sent.end <= now) {
                 sent.connection.forget(sent.request);
-                let (id, attempt, error) = (slot.id, slot.attempt, sent.connection.timeout_error());
+                let id = slot.id;
+                let attempt = slot.attempt;
+                let error = sent.connection.timeout_error();
                 self.on_response(id, attempt, Err(error));
             }
             let slot = &self.slots[index];

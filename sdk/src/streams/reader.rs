@@ -261,8 +261,9 @@ mod tests {
 
     #[test]
     fn missing_chunks_are_reported_as_gaps() {
-        let (stream_start, stream_chunk, stream_end) =
-            (EventType::StreamStart, EventType::StreamChunk, EventType::StreamEnd);
+        let stream_start = EventType::StreamStart;
+        let stream_chunk = EventType::StreamChunk;
+        let stream_end = EventType::StreamEnd;
         let start = event(stream_start, &[]);
         let resumed = event(stream_start, &[(RESUMED_HEADER, "1")]);
         let chunk = |number: &str| event(stream_chunk, &[(NUMBER_HEADER, number)]);

@@ -21,7 +21,9 @@ pub(super) async fn find_stream(
     for &partition in partitions {
         let log_start = list_offsets(router, topic, partition, From::Earliest, None, ExpectedTopic::default()).await?;
         let end = list_offsets(router, topic, partition, From::Latest, None, ExpectedTopic::default()).await?;
-        let (mut before, mut count, mut left) = (end, 64, STREAM_SEARCH_SIZE_MAX);
+        let mut before = end;
+        let mut count = 64;
+        let mut left = STREAM_SEARCH_SIZE_MAX;
         while before > log_start && left > 0 {
             let from = before.saturating_sub(count).max(log_start);
             let last = last_of_stream(router, topic, partition, id, from..before, &mut left).await?;
@@ -49,7 +51,8 @@ pub(super) async fn last_of_stream(
 ) -> Result<Option<Event>, Error> {
     let origin = Origin { topic: topic.into(), tenant: "".into(), partition };
     let writer = producer_id(id);
-    let (mut offset, mut last) = (part.start, None);
+    let mut offset = part.start;
+    let mut last = None;
     while offset < part.end {
         let fetch =
             wire::Fetch { topic: topic.to_owned(), partition, offset, bytes_max: 1 << 20, ..Default::default() };

@@ -177,7 +177,8 @@ impl Keyring {
             tracing::info!("the newest token is in use");
         }
         if lifetime_ms > 0 {
-            let (now, lifetime) = (Instant::now(), Duration::from_millis(lifetime_ms));
+            let now = Instant::now();
+            let lifetime = Duration::from_millis(lifetime_ms);
             let earlier =
                 |known: Option<Instant>, reported: Instant| Some(known.map_or(reported, |known| known.min(reported)));
             state.expires_at = earlier(state.expires_at, now + lifetime);

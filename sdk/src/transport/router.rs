@@ -276,7 +276,8 @@ impl Router {
 
     /// Opens a connection that the connections quota does not count. See [`Purpose::Brief`].
     pub(crate) async fn brief_connection(&self, address: &Address) -> Result<Connection, Error> {
-        let (token, tls) = (self.keyring.token().await?, self.keyring.tls());
+        let token = self.keyring.token().await?;
+        let tls = self.keyring.tls();
         Connection::open(address, &self.options, token, tls.as_ref(), Purpose::Brief).await
     }
 
@@ -398,7 +399,9 @@ impl Router {
     async fn connect_to_any(&self) -> Result<Arc<Connection>, Error> {
         let servers = self.servers();
         let mut attempts = self.connect_staggered(&servers);
-        let (mut reasons, mut rejections, mut over_quota) = (Vec::new(), Vec::new(), None);
+        let mut reasons = Vec::new();
+        let mut rejections = Vec::new();
+        let mut over_quota = None;
         while let Some((server, connected)) = attempts.next().await {
             match connected {
                 Ok(connection) => {
@@ -462,7 +465,8 @@ impl Router {
                 let description = self.partition(topic, *partition).await?;
                 let mut replicas: Vec<_> = description.replica_addresses.into_iter().map(Address::Tcp).collect();
                 replicas.sort_by_cached_key(|replica| self.is_suspect(replica));
-                let (mut attempts, mut reasons) = (self.connect_staggered(&replicas), Vec::new());
+                let mut attempts = self.connect_staggered(&replicas);
+                let mut reasons = Vec::new();
                 while let Some((replica, connected)) = attempts.next().await {
                     match connected {
                         Ok(connection) => return Ok(connection),

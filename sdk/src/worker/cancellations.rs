@@ -37,7 +37,10 @@ pub(crate) async fn watch(
     let is_held =
         |queue_partition: &QueuePartition| leases.upgrade().is_some_and(|leases| leases.has_jobs_of(queue_partition));
     let step = |queue_partition: QueuePartition, is_first: bool| {
-        let (router, queue, worker, leases) = (&router, &queue, &worker, &leases);
+        let router = &router;
+        let queue = &queue;
+        let worker = &worker;
+        let leases = &leases;
         async move {
             if is_first {
                 sleep(START_DELAY).await;
@@ -49,7 +52,8 @@ pub(crate) async fn watch(
             queue_partition
         }
     };
-    let (mut watched, mut steps) = (HashSet::new(), FuturesUnordered::new());
+    let mut watched = HashSet::new();
+    let mut steps = FuturesUnordered::new();
     loop {
         tokio::select! {
             queue_partition = granted.recv() => match queue_partition {

@@ -28,7 +28,8 @@ pub(crate) struct Isolation {
 
 impl Isolation {
     pub(crate) fn new(client_slot: Arc<Semaphore>) -> Self {
-        let (suspect_count, is_suspended) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let suspect_count = AtomicUsize::new(0);
+        let is_suspended = AtomicBool::new(false);
         Self { suspect_count, is_suspended, changed: Notify::new(), client_slot, permit: Mutex::default() }
     }
 

@@ -117,7 +117,8 @@ impl Job {
         expires_at: Option<tokio::time::Instant>,
     ) -> Self {
         let attempt = if lease.begun > 0 { lease.begun } else { lease.attempt };
-        let (token, reporter) = (lease.token, OnceLock::new());
+        let token = lease.token;
+        let reporter = OnceLock::new();
         Self {
             event,
             attempt,
@@ -325,7 +326,8 @@ impl Job {
             Box::pin(lease.reported()).await;
             lease.state().has_failed = !arqon_proto::Outcome::of(outcome, &result.schema, &result.payload).is_success();
         }
-        let (token, run_time) = (self.token.clone(), self.delivered_at.map(|at| at.elapsed()).unwrap_or_default());
+        let token = self.token.clone();
+        let run_time = self.delivered_at.map(|at| at.elapsed()).unwrap_or_default();
         if let Some(reporter) = self.unflushed_reporter() {
             Box::pin(reporter.flush()).await;
         }
@@ -403,7 +405,8 @@ impl Job {
     /// Acknowledges all `jobs` in as few requests as possible. Returns those that failed, each with the error that
     /// [`Job::ack`] would return; the list is empty if all were confirmed.
     pub async fn ack_all(jobs: Vec<Self>) -> Vec<(Self, Error)> {
-        let (mut failed, mut held) = (Vec::new(), jobs);
+        let mut failed = Vec::new();
+        let mut held = jobs;
         if held.iter().any(|job| job.grant.has_ended(job.index)) {
             let (over, rest): (Vec<_>, Vec<_>) = held.into_iter().partition(|job| job.grant.has_ended(job.index));
             failed = over.into_iter().map(|job| (job, Error::LeaseLost)).collect();

@@ -438,9 +438,11 @@ pub(crate) async fn renew(
         sleep(pause).await;
         let Some(held) = leases.upgrade().map(|leases| leases.active()) else { return };
         let renewals = held.into_iter().filter(|(_, batch)| !batch.leases.is_empty()).map(|(key, batch)| {
-            let (router, queue) = (&router, &queue);
+            let router = &router;
+            let queue = &queue;
             async move {
-                let (topic, partition) = (&queue.topic, key.partition);
+                let topic = &queue.topic;
+                let partition = key.partition;
                 match timeout(lease_time, renew_batch(router, queue, key, batch, false)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {

@@ -19,7 +19,8 @@ pub(crate) async fn report(router: Arc<Router>, mut work: wire::Work) -> Infalli
     // Older servers take a retry for the withdrawal of an unknown request, and ignore it.
     work.request = WorkRequestId::new(rand::random()).next_retry(RetryLayer::Worker).0;
     work.wait_ms = 2 * INTERVAL.as_millis() as u32;
-    let (router, work) = (&router, &work);
+    let router = &router;
+    let work = &work;
     let send = |partition| async move {
         let target = Target::Leader { topic: work.topic.clone(), partition };
         let body = Body::Work(wire::Work { partition, ..work.clone() });

@@ -86,7 +86,8 @@ impl WorkerOptions {
                 format!("must be 1 to {}, not {}", limits::PARALLELISM_MAX, self.parallelism),
             ));
         }
-        let (min, max) = (wire_limits::LEASE_MS_MIN, wire_limits::LEASE_MS_MAX);
+        let min = wire_limits::LEASE_MS_MIN;
+        let max = wire_limits::LEASE_MS_MAX;
         if !(u128::from(min)..=u128::from(max)).contains(&self.lease.as_millis()) {
             return Err(Error::invalid(
                 "lease",

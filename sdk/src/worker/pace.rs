@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn a_slow_job_ends_a_steady_pace_and_a_slow_lease_does_not() {
-        let (mut pace, now) = (Pace::default(), Instant::now());
+        let mut pace = Pace::default();
+        let now = Instant::now();
         let later = now + BACK_TO_BACK_TIME;
         for _ in 0..STEADY_COUNT {
             assert!(!pace.is_back_to_back(later));

@@ -179,7 +179,8 @@ impl Pulse {
         let cost = worst_case.to_wire().ok_or_else(|| Error::invalid("joules", "must be finite and not negative"))?;
         let mut pulse = Self::prepare(shared, grant).await?;
         let ending = pulse.ending.as_mut().expect("only a drop takes it");
-        let (number, hook) = (ending.number, ending.silencer.hook());
+        let number = ending.number;
+        let hook = ending.silencer.hook();
         let fire = wire::Fire {
             topic: shared.queue.topic.clone(),
             group: grant.queue_partition.group.to_string(),

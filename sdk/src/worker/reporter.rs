@@ -165,7 +165,8 @@ impl Attempt {
 
     /// `None` if the buffer is empty; the next report then starts another sender.
     fn next_request(&self) -> Option<wire::ReportJob> {
-        let (queue_partition, mut request) = (&self.grant.queue_partition, None);
+        let queue_partition = &self.grant.queue_partition;
+        let mut request = None;
         self.buffer.send_if_modified(|buffer| {
             buffer.has_sender = !buffer.is_empty();
             request = buffer.has_sender.then(|| wire::ReportJob {

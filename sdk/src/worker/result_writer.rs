@@ -222,7 +222,8 @@ fn topic_compression(session: &Session, topic: &str) -> Option<Compression> {
     let known = session.router.cached_topic(topic);
     // Without a Shield, the write itself looks the topic up.
     if known.is_none() && session.router.is_websocket() {
-        let (router, topic) = (session.router.clone(), topic.to_owned());
+        let router = session.router.clone();
+        let topic = topic.to_owned();
         tokio::spawn(async move { router.describe(&topic).await.is_ok() });
     }
     known.map(|topic| Compression::of_setting(topic.compression))

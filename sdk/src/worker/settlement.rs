@@ -97,7 +97,8 @@ async fn settle_batch(
     batch: Vec<SettleRequest>,
 ) -> u32 {
     let (QueuePartition { partition, queue_id, group }, settlement) = key;
-    let (topic, group) = (queue.topic.clone(), group.to_string());
+    let topic = queue.topic.clone();
+    let group = group.to_string();
     let leases = batch.iter().flat_map(|request| &request.leases).copied().collect();
     let nack = |delay_ms, unstarted, reason| wire::Nack {
         topic: topic.clone(),

@@ -95,7 +95,8 @@ async fn saved_position_resumes_all_partitions() {
             false => bus.state().create("t", 3),
         }
         let client = client(&bus).await;
-        let (mut stored, mut seen): (Option<String>, _) = (None, Vec::new());
+        let mut stored: Option<String> = None;
+        let mut seen = Vec::new();
         for night in 0..4 {
             for key in 0..20 {
                 publish(&client, &format!("key {key}"), [night * 100 + key]).await;

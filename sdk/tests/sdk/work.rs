@@ -250,7 +250,8 @@ async fn stop_returns_prefetched_jobs_and_waits_for_running_ones() {
 async fn close_within_requeues_unfinished_jobs_immediately() {
     let (_bus, client) = bus_with(3, 1).await;
     let mut closing = worker(&client, 3).await;
-    let (slow, quick) = (next(&mut closing).await, next(&mut closing).await);
+    let slow = next(&mut closing).await;
+    let quick = next(&mut closing).await;
     let working = tokio::spawn(async move {
         quick.ack().await.unwrap();
         drop(quick);
@@ -329,8 +330,10 @@ async fn invalid_options_and_missing_permissions_are_reported() {
 #[tokio::test]
 async fn own_result_with_a_lost_receipt_is_not_a_duplicate() {
     let (bus, client) = bus_with(2, 1).await;
-    let (mut first, mut second) = (worker(&client, 1).await, worker(&client, 1).await);
-    let (one, other) = (next(&mut first).await, next(&mut second).await);
+    let mut first = worker(&client, 1).await;
+    let mut second = worker(&client, 1).await;
+    let one = next(&mut first).await;
+    let other = next(&mut second).await;
     bus.faults(Kind::Produce, [Some(Fault::AppliedThenLost)]);
     let completed = one.complete("x.results", NewEvent::new("mine")).await.unwrap();
     assert!(!completed.duplicate && completed.offset == Some(0), "{completed:?}");

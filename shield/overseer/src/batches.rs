@@ -79,7 +79,9 @@ pub(crate) fn evaluate_batch(
     let mut tally = Tally::default();
     let mut blocked = Vec::new();
     let mut redacted: Vec<(u32, Bytes)> = Vec::new();
-    let (mut reasons_size, mut spent, mut wasted) = (0, Duration::ZERO, Duration::ZERO);
+    let mut reasons_size = 0;
+    let mut spent = Duration::ZERO;
+    let mut wasted = Duration::ZERO;
     let read = records(batch, |index, record| {
         if spent > BATCH_TIME_MAX || wasted > WASTED_TIME_MAX {
             return Err(Abort::TimedOut);

@@ -63,7 +63,8 @@ impl CachedPolicy {
         }
         // The task outlives a caller that times out. Otherwise each retry would start to compile again, and a module that
         // takes longer than one attempt would never be ready.
-        let (cached, state) = (self.clone(), state.clone());
+        let cached = self.clone();
+        let state = state.clone();
         let loaded = tokio::spawn(async move { cached.load(&state).await }).await;
         loaded.unwrap_or_else(|error| Err(PolicyError::Engine(error.to_string())))
     }

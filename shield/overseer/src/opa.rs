@@ -105,7 +105,8 @@ impl Program {
     ) -> Result<Self, PolicyError> {
         let linker = linker().map_err(|error| classify(&error, || error.to_string()))?;
         for import in module.imports() {
-            let (from, name) = (import.module(), import.name());
+            let from = import.module();
+            let name = import.name();
             if from != MODULE || !IMPORTS.contains(&name) {
                 return Err(format!("the module imports {from}.{name}, which is not available to policies").into());
             }
@@ -253,7 +254,8 @@ impl Guest {
         // Reset the heap, or every evaluation would leak its values.
         self.exports.heap_set.call(&mut self.store, self.heap)?;
         let input = self.write_json(input)?;
-        let (store, exports) = (&mut self.store, &self.exports);
+        let store = &mut self.store;
+        let exports = &self.exports;
         let context = exports.context_new.call(&mut *store, ())?;
         exports.set_input.call(&mut *store, (context, input))?;
         exports.set_data.call(&mut *store, (context, self.data))?;
@@ -334,7 +336,8 @@ fn call(mut caller: Caller<'_, Host>, id: i32, arguments: &[u32]) -> wasmtime::R
                 "a builtin argument is outside the policy's memory or exceeds {ARGUMENT_SIZE_MAX} bytes"
             )
         })?;
-        let (size, value) = (text.len(), Value::parse(&String::from_utf8_lossy(text)));
+        let size = text.len();
+        let value = Value::parse(&String::from_utf8_lossy(text));
         charge(&mut caller, FUEL_PER_BYTE * size as u64)?;
         values
             .push(value.ok_or_else(|| wasmtime::format_err!("a builtin argument is malformed or nested too deeply"))?);

@@ -74,7 +74,8 @@ impl Program {
         let mut linker = Linker::new(engine()?);
         link(&mut linker).and_then(|()| wasi::link(&mut linker, module)).map_err(|error| error.to_string())?;
         for import in module.imports() {
-            let (from, name) = (import.module(), import.name());
+            let from = import.module();
+            let name = import.name();
             if linker.get_by_import(&mut Store::new(engine()?, Host::new(None, limits)), &import).is_none() {
                 return Err(format!("the module imports {from}.{name}, which is not available to policies").into());
             }
@@ -323,7 +324,8 @@ fn take(from: &mut &[u8]) -> Option<Vec<u8>> {
 }
 
 fn decode(mut record: &[u8], mut options: &[u8]) -> Option<OutputRecord> {
-    let (key, value) = (take(&mut record)?, take(&mut record)?);
+    let key = take(&mut record)?;
+    let value = take(&mut record)?;
     let mut headers = Vec::new();
     for _ in 0..take_size(&mut record)? {
         headers.push((take(&mut record)?, take(&mut record)?));

@@ -88,7 +88,8 @@ async fn largest_payload_gets_enough_fuel() {
 
 #[tokio::test]
 async fn compilation_finishes_although_every_caller_gives_up_first() {
-    let (evaluator, policy) = (Evaluator::default(), policy("acme", PULSES, "", PolicyInput::Payload));
+    let evaluator = Evaluator::default();
+    let policy = policy("acme", PULSES, "", PolicyInput::Payload);
     let retries = async {
         loop {
             if let Ok(checked) = timeout(Duration::from_millis(20), evaluator.check(policy.clone())).await {
@@ -105,7 +106,8 @@ async fn looping_policy_blocks_its_events_without_starving_other_policies() {
     let evaluator = Arc::new(Evaluator::default());
     let endless = policy("busy", BUSY, "", PolicyInput::Payload);
     let evaluate = |policy: &Arc<PolicyState>, payload| {
-        let (evaluator, policy) = (evaluator.clone(), policy.clone());
+        let evaluator = evaluator.clone();
+        let policy = policy.clone();
         async move { evaluator.evaluate(policy, "x", batch(&[payload])).await }
     };
     let good = ["acme", "busy"].map(|tenant| policy(tenant, PULSES, "", PolicyInput::Payload));

@@ -51,7 +51,8 @@ async fn refused(cluster: &Cluster, shield: &Shield, scheme: &str, ca: Option<&s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_flow_with_tls_on_both_sides_of_the_shield() {
-    let (ours, theirs) = (Certificates::generate(), Certificates::generate());
+    let ours = Certificates::generate();
+    let theirs = Certificates::generate();
     let cluster = Cluster::start_with(1, Some(&ours)).await;
     cluster.create(0, "events", 1).await.unwrap();
     let shield = shield(&cluster, true, LONG_MS).await;

@@ -139,7 +139,8 @@ impl AuditLog {
         change: Change,
         operation: BoxFuture<'static, Result<(), Error>>,
     ) -> Result<bool, Error> {
-        let (permit, class) = (self.running.clone().try_acquire_owned(), change.class);
+        let permit = self.running.clone().try_acquire_owned();
+        let class = change.class;
         if !matches!(class, Class::Repair | Class::Stop) && (permit.is_err() || self.writer.is_full()) {
             let message =
                 "too many changes wait for the audit topic, so this one was not made; see `arqon cluster status`";

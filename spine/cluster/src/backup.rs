@@ -111,7 +111,8 @@ impl Backups {
     }
 
     async fn take_backups(&self) {
-        let (interval, mut succeeded_at) = (self.node.config.backup_interval(), Instant::now());
+        let interval = self.node.config.backup_interval();
+        let mut succeeded_at = Instant::now();
         let mut is_retry = false;
         loop {
             let started_at = Instant::now();
@@ -209,7 +210,9 @@ impl Backups {
     async fn keep_up(&self) {
         let sweep_interval = Duration::from_millis(self.node.config.backup_retention_ms) / SWEEP_COUNT;
         let interval = sweep_interval.min(self.node.config.backup_interval());
-        let (mut sweep_at, mut retry_delay, mut swept) = (Instant::now(), interval, Ok(()));
+        let mut sweep_at = Instant::now();
+        let mut retry_delay = interval;
+        let mut swept = Ok(());
         let mut published = self.router.metadata.watch();
         loop {
             let claimed = published.wait_for(|now| now.state.archive().is_some_and(|archive| archive.claimed)).await;

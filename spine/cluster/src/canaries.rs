@@ -92,7 +92,8 @@ pub async fn observe(router: &Router, tenant: &str, id: u64, promotion: &wire::P
     let published = router.metadata.published();
     let jobs = published.state.topic(tenant, &promotion.topic);
     let results = jobs.and_then(|jobs| published.state.topic(tenant, &jobs.config.results_topic));
-    let (mut relays, mut calls) = (Vec::new(), Vec::new());
+    let mut relays = Vec::new();
+    let mut calls = Vec::new();
     for (index, placement) in jobs.into_iter().flat_map(|topic| &topic.partitions).enumerate() {
         if let Some(results) = results.and_then(|topic| topic.partitions.get(index)) {
             relays.push(relay_failures(router, id, results, placement));
@@ -186,7 +187,9 @@ impl CanaryMonitor {
                 all.clear();
                 continue;
             };
-            let (published, monitor, mut rounds) = (self.router.metadata.published(), &self, Vec::new());
+            let published = self.router.metadata.published();
+            let monitor = &self;
+            let mut rounds = Vec::new();
             let mut served_apps = BTreeSet::new();
             for canary in published.state.canaries() {
                 if all.get(&(term, canary.id)).is_some_and(|watched| watched.has_old_workers) {
@@ -211,7 +214,8 @@ impl CanaryMonitor {
     /// # Errors
     /// VALIDATION_ERROR: its current figures are over one of `canary.limits`. OVERLOADED: they are unavailable.
     pub async fn require_within_limits(&self, canary: &wire::Canary) -> Result<(), Error> {
-        let (router, operator) = (&self.router, canary.promotion().operator());
+        let router = &self.router;
+        let operator = canary.promotion().operator();
         for _ in 0..REVIEW_ATTEMPT_COUNT {
             let leader = router.metadata.group().status().leader.filter(|leader| *leader != router.node);
             let objection = match leader {
@@ -256,7 +260,8 @@ impl CanaryMonitor {
 
     /// Runs one round. Returns why the canary must not get more jobs: empty if it may, `None` if that is unknown.
     async fn check(&self, canary: &wire::Canary, watched: &mut Watched, term: u64) -> Option<String> {
-        let (tenant, promotion) = (&canary.tenant, canary.promotion());
+        let tenant = &canary.tenant;
+        let promotion = canary.promotion();
         let has_outcomes = self.router.metadata.published().state.require_feature(Feature::CanaryOutcomes).is_ok();
         // An added task of an app has no pools, and nothing to be compared with.
         let is_followed = has_outcomes && !canary.pools.is_empty();
@@ -281,7 +286,8 @@ impl CanaryMonitor {
         if rollback.is_none() && pools == canary.pools && !is_due {
             return verdict;
         }
-        let (id, time_ms) = (canary.id, self.health.now_ms());
+        let id = canary.id;
+        let time_ms = self.health.now_ms();
         let mut update = wire::UpdateCanaryCommand {
             tenant: tenant.clone(),
             id,
@@ -299,7 +305,8 @@ impl CanaryMonitor {
             (Err(error), _) => tracing::debug!(error = error.message, "cannot update a canary"),
             (Ok(()), None) => watched.stored_at = Some(Instant::now()),
             (Ok(()), Some(Rollback { reason, .. })) => {
-                let (topic, operator) = (&promotion.topic, promotion.operator());
+                let topic = &promotion.topic;
+                let operator = promotion.operator();
                 tracing::warn!(tenant, topic, operator, reason, "canary rolled back");
                 self.audit.record_rollback(canary, &reason).await;
             }

@@ -119,10 +119,12 @@ impl Identity {
     /// Keeps the verifier in sync with the metadata while the node runs.
     pub async fn follow(self: Arc<Self>, metadata: MetadataGroup) {
         let mut published = metadata.watch();
-        let (mut keys, mut revocations) = (Arc::default(), Arc::default());
+        let mut keys = Arc::default();
+        let mut revocations = Arc::default();
         loop {
             let now = published.borrow_and_update().clone();
-            let (keys_now, revocations_now) = (now.state.issuer_keys(), now.state.revocations());
+            let keys_now = now.state.issuer_keys();
+            let revocations_now = now.state.revocations();
             if !Arc::ptr_eq(&keys, keys_now) || !Arc::ptr_eq(&revocations, revocations_now) {
                 (keys, revocations) = (keys_now.clone(), revocations_now.clone());
                 self.current.send_replace(Arc::new(self.settings.learn(&keys, &revocations)));

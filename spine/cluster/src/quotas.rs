@@ -99,7 +99,8 @@ impl Quotas {
 
     /// Starts a round early, and waits for it.
     async fn next_round(&self) {
-        let (round, mut finished) = (self.started_rounds.load(SeqCst) + 1, self.finished_rounds.subscribe());
+        let round = self.started_rounds.load(SeqCst) + 1;
+        let mut finished = self.finished_rounds.subscribe();
         self.round_request.notify_one();
         // Otherwise the last reports are used.
         let _ = timeout(3 * ROUND_TIMEOUT, finished.wait_for(|finished| *finished >= round)).await;

@@ -224,7 +224,8 @@ impl Replicas {
             let describe = |problem: String| format!("; {tried} repair attempts failed: {problem}");
             let problem = damage.problem.map(describe).unwrap_or_default();
             let count = damage.damaged.len();
-            let (from, to) = (first.first_offset, first.next_offset);
+            let from = first.first_offset;
+            let to = first.next_offset;
             let place = &first.location;
             Some(format!("{name}: {count} damaged ranges, the first at offsets {from} to {to} in {place}{problem}"))
         };
@@ -468,7 +469,8 @@ impl Replicas {
 
     async fn open_one(&self, wanted: AssignedReplica, caught_up: bool, services: Arc<dyn Services>) {
         let AssignedReplica { spec, partition_spec, partition } = wanted;
-        let (group, replica) = (spec.group, spec.replica);
+        let group = spec.group;
+        let replica = spec.replica;
         let name = format!("{}/{partition}", partition_spec.topic.name);
         let may_create = spec.may_create;
         let seeding = LocalReplicaState::Seeding { replica, problem: None };

@@ -124,13 +124,15 @@ pub async fn restore_into(
             config.data.display()
         )));
     }
-    let (original, own) = (Archive::new(stores.open(&source.url)?), Archive::new(stores.open(&settings.url)?));
+    let original = Archive::new(stores.open(&source.url)?);
+    let own = Archive::new(stores.open(&settings.url)?);
     if own.url() == original.url() {
         return Err(failed(
             "archive.url: is the backup's URL, which a restore never changes; give the new cluster its own",
         ));
     }
-    let ((backup, warning), key) = (source.choose(&original).await?, settings.key().map_err(failed)?);
+    let (backup, warning) = source.choose(&original).await?;
+    let key = settings.key().map_err(failed)?;
     let nodes = config.nodes(&config.listen_addresses().map_err(failed)?);
     let id = archive_id(&backup, config, own.url());
     if own.newest_number().await?.is_none() {
@@ -235,7 +237,8 @@ impl Plan {
         let (partitions, checkpoints) = restoring.finish(source.tenant.as_deref(), &mut warnings)?;
         warnings.extend(objects::check(original, &partitions, source.allows_missing).await?);
         let node_ids = nodes.iter().map(|info| info.node).collect();
-        let (archive_id, sources) = (archive.id, archive.sources.clone());
+        let archive_id = archive.id;
+        let sources = archive.sources.clone();
         let metadata = metadata::restored(old, archive, nodes, &backup, &ends, &mut warnings);
         let restored = wire::RestoreRecord {
             backup_number: backup.number,

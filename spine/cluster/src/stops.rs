@@ -123,7 +123,8 @@ impl Stops {
 
     /// Waits until `holds`, which depends on the stops.
     pub async fn wait_until(&self, holds: impl Fn() -> bool) {
-        let (mut metadata, mut announced) = (self.metadata.watch(), self.announced.subscribe());
+        let mut metadata = self.metadata.watch();
+        let mut announced = self.announced.subscribe();
         while !holds() {
             tokio::select! {
                 Ok(()) = metadata.changed() => {}
@@ -144,7 +145,8 @@ impl Stops {
         let spread = async {
             loop {
                 self.await_retry().await;
-                let (stops, published) = (self.announced.borrow().clone(), self.metadata.published());
+                let stops = self.announced.borrow().clone();
+                let published = self.metadata.published();
                 let others =
                     published.nodes.iter().map(|info| info.node.into()).filter(|node| *node != self.metadata.node());
                 let others: Vec<_> = others.collect();
@@ -180,7 +182,8 @@ impl Stops {
             announced.mark_changed();
         }
         while announced.changed().await.is_ok() {
-            let (store, stops) = (self.store.clone(), PendingStops { stops: announced.borrow_and_update().clone() });
+            let store = self.store.clone();
+            let stops = PendingStops { stops: announced.borrow_and_update().clone() };
             let saved =
                 run_blocking(store.has_threads(), move || store.set_pending_stops(&stops.encode_to_vec())).await;
             if let Err(error) = saved.flatten() {

@@ -83,7 +83,8 @@ impl NodeArchive {
 
     /// The archive, if it belongs to the cluster whose archive has this id.
     pub async fn writable(&self, id: u64) -> Result<Archive, ArchiveError> {
-        let (archive, checked) = (self.archive(), *self.owner.lock().unwrap_or_else(PoisonError::into_inner));
+        let archive = self.archive();
+        let checked = *self.owner.lock().unwrap_or_else(PoisonError::into_inner);
         if checked.is_none_or(|(owner, at)| owner != id || at.elapsed() >= OWNER_CHECK_LIFETIME) {
             archive.check_owner(id).await?;
             *self.owner.lock().unwrap_or_else(PoisonError::into_inner) = Some((id, Instant::now()));

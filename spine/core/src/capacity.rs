@@ -198,7 +198,8 @@ impl Capacity {
 
     /// One line if more replicas are placed here than fit, as after a restart with a lower limit.
     pub fn shortage(&self) -> Option<String> {
-        let (placed_count, ReplicaLimit { count, cause }) = (self.replica_count(), self.shares.replica_limit(0));
+        let placed_count = self.replica_count();
+        let ReplicaLimit { count, cause } = self.shares.replica_limit(0);
         (placed_count > count).then(|| {
             format!(
                 "the node has {placed_count} partition replicas but can hold {count} under {cause}; raise that limit and \

@@ -75,7 +75,8 @@ fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
     others_ms.sort_unstable();
     match others_ms.as_slice() {
         [_] => {
-            let (is_skewed, correction_ms) = (is_large(drift_ms), drift_ms.saturating_neg());
+            let is_skewed = is_large(drift_ms);
+            let correction_ms = drift_ms.saturating_neg();
             ClockAssessment { is_skewed, correction_ms, ..ClockAssessment::default() }
         }
         [first, second] => {
@@ -105,7 +106,8 @@ fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
             }
             // If the clocks split into two equal halves, either could be wrong. Treat neither as wrong, or all
             // nodes would step down.
-            let (low, high) = (all[middle - 1], all[middle]);
+            let low = all[middle - 1];
+            let high = all[middle];
             ClockAssessment {
                 is_skewed: is_large(low) && is_large(high),
                 correction_ms: i64::midpoint(low, high),

@@ -599,7 +599,8 @@ impl Config {
         if self.peers.len() > PEER_COUNT_MAX {
             return reject("peers", format!("{} peers are listed, the limit is {PEER_COUNT_MAX}", self.peers.len()));
         }
-        let (mut nodes, mut addresses) = (HashSet::new(), HashSet::new());
+        let mut nodes = HashSet::new();
+        let mut addresses = HashSet::new();
         for (index, peer) in self.peers.iter().enumerate() {
             if peer.node == 0 || !nodes.insert(peer.node) {
                 return reject(format!("peers[{index}].node"), format!("node id {} is 0 or used twice", peer.node));
@@ -860,7 +861,8 @@ public_key_file = "k.pem"
             let path = folder.path().join(file);
             assert!(load_error().starts_with(&format!("{key}: {}: ", path.display())), "{}", load_error());
         };
-        let (own, other) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
+        let own = rcgen::KeyPair::generate().unwrap();
+        let other = rcgen::KeyPair::generate().unwrap();
         let certificate = rcgen::CertificateParams::new(vec!["a".to_owned()]).unwrap().self_signed(&own).unwrap();
         names("tls.certificate_file", "c.pem");
         write("c.pem", &certificate.pem());

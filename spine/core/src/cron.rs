@@ -132,7 +132,8 @@ mod tests {
         let times = |expression, from| -> Vec<_> {
             Cron::parse(expression, "Europe/Berlin").unwrap().after(from).take(3).collect()
         };
-        let (spring, autumn) = (utc(3, 27, 0, 0), utc(10, 30, 0, 0));
+        let spring = utc(3, 27, 0, 0);
+        let autumn = utc(10, 30, 0, 0);
         assert_eq!(times("30 2 * * *", spring), [utc(3, 27, 1, 30), utc(3, 28, 1, 0), utc(3, 29, 0, 30)]);
         assert_eq!(times("30 2 * * *", autumn), [utc(10, 30, 0, 30), utc(10, 31, 0, 30), utc(11, 1, 1, 30)]);
         let night = utc(10, 31, 0, 0);
@@ -146,7 +147,8 @@ mod tests {
         let changes = [("Europe/Berlin", 3, 27), ("Europe/Berlin", 10, 30), ("Australia/Lord_Howe", 4, 3)];
         for (zone, month, day) in changes.into_iter().chain([("America/Santiago", 9, 4), ("America/Havana", 11, 6)]) {
             for expression in ["30 2 * * *", "0,45 0-3 * * *", "*/20 * * * *", "*/20 2 * * *", "@daily"] {
-                let (cron, first) = (Cron::parse(expression, zone).unwrap(), utc(month, day, 0, 0));
+                let cron = Cron::parse(expression, zone).unwrap();
+                let first = utc(month, day, 0, 0);
                 let times: Vec<_> = cron.after(first).take(200).collect();
                 assert!(times.is_sorted_by(|one, next| one < next), "{expression} in {zone}");
                 for now in (0..2 * 24 * 60).step_by(5).map(|minute| first + minute * MINUTE_MS) {
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn catching_up_after_a_long_outage_is_limited() {
-        let (cron, now) = (Cron::parse("* * * * * *", "").unwrap(), utc(6, 1, 0, 0));
+        let cron = Cron::parse("* * * * * *", "").unwrap();
+        let now = utc(6, 1, 0, 0);
         assert_eq!(cron.oldest_of_last(1_000, 0, now + 999), Some(now - 999_000));
         assert_eq!(cron.oldest_of_last(1_000, now - 2_000, now), Some(now - 1_000));
         assert_eq!(cron.oldest_of_last(1_000, now, now + 999), None);

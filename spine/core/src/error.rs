@@ -155,7 +155,9 @@ pub fn quota_exceeded(tenant: &str, quota: QuotaKind, used: impl Display, limit:
         QuotaKind::Circuits => "delete unused circuits",
         QuotaKind::Policies => "remove unused policies",
     };
-    let (name, limit, flag) = (quota.name(), quota.show(limit), quota.flag());
+    let name = quota.name();
+    let limit = quota.show(limit);
+    let flag = quota.flag();
     let message = format!(
         "tenant {tenant:?} is at its {name} quota: it uses {used}, the limit is {limit}; {remedy}, or have the quota \
          raised (arqon quota set {flag})"

@@ -241,7 +241,8 @@ impl Operators {
     /// The processes that `stop` concerns, by whether they have confirmed it to this node. One that has expired without
     /// leaving may only be cut off, so it counts for as long as the longest lease.
     pub fn confirmations(&self, stop: &wire::OperatorStop) -> wire::StopStatus {
-        let (entries, mut status) = (self.lock(), wire::StopStatus::default());
+        let entries = self.lock();
+        let mut status = wire::StopStatus::default();
         let lease_max = Duration::from_millis(limits::LEASE_MS_MAX.into());
         let concerned = entries.of_tenant(&stop.tenant).filter(|(_, entry)| {
             let may_run = !entry.has_left && entry.last_seen.elapsed() < lease_max;
@@ -263,7 +264,9 @@ impl Operators {
         let key = OperatorKey::new(tenant, &operator.operator_id, &operator.instance);
         let mut entries = self.lock();
         let Some(polls) = entries.get_mut(&key).map(|entry| &mut entry.polls) else { return };
-        let (topic, labels, replays) = (&request.topic, &request.labels, request.replays());
+        let topic = &request.topic;
+        let labels = &request.labels;
+        let replays = request.replays();
         if !polls.iter().any(|poll| poll.topic == *topic && poll.labels == *labels && poll.replays == replays) {
             if polls.len() == TOPIC_COUNT_MAX {
                 polls.remove(0);

@@ -95,7 +95,8 @@ impl StateMachine for PartitionMachine {
         let outcome = shared.state.apply(batch)?;
         assert!(!(planted::has(Bug::ApplyPanics) && has_panic_trigger(batch)), "planted bug");
         shared.in_flight.applied(batch);
-        let (log_start, edges) = (shared.state.log_start(), shared.state.edges().version());
+        let log_start = shared.state.log_start();
+        let edges = shared.state.edges().version();
         let scheduled = scheduled(&shared.state);
         if batch.header.kind == arqon_proto::BatchKind::Control {
             self.publish_archive_index(&shared.state);

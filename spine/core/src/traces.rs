@@ -47,7 +47,8 @@ pub struct Tracer {
 impl Tracer {
     pub fn new(config: &Config) -> Self {
         let (spans, receiver) = mpsc::channel(BUFFERED_COUNT_MAX);
-        let (exported, dropped) = (Counter::default(), Counter::default());
+        let exported = Counter::default();
+        let dropped = Counter::default();
         let export = Export::new(config, receiver, exported.clone(), dropped.clone());
         Self {
             sample_ratio: config.tracing.as_ref().map(|tracing| tracing.sample_ratio),

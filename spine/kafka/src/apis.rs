@@ -94,7 +94,9 @@ impl Request {
     /// The request is malformed or unsupported, or would take more than [`crate::DECODED_SIZE_MAX`].
     pub fn decode(frame: &Bytes) -> Result<(RequestHeader, Self), Malformed> {
         let mut input = Decoder::new(frame);
-        let (key, version, correlation_id) = (input.read()?, input.read()?, input.read()?);
+        let key = input.read()?;
+        let version = input.read()?;
+        let correlation_id = input.read()?;
         let header = RequestHeader { key, correlation_id, ..Default::default() };
         let is_supported =
             |(known, min, max, _): &&(i16, i16, i16, i16)| *known == key && (*min..=*max).contains(&version);

@@ -31,7 +31,8 @@ pub(crate) fn decompress(codec: i16, packed: Bytes) -> Result<(Bytes, Compressio
 /// The refusal of a batch that exceeds the native limits.
 #[must_use]
 pub fn too_large() -> Refusal {
-    let (size, count) = (BATCH_SIZE_MAX >> 20, arqon_proto::limits::BATCH_RECORD_COUNT_MAX);
+    let size = BATCH_SIZE_MAX >> 20;
+    let count = arqon_proto::limits::BATCH_RECORD_COUNT_MAX;
     Code::MessageTooLarge
         .because(format_args!("the batch exceeds {size} MiB uncompressed or {count} records; lower batch.size"))
 }
@@ -49,7 +50,8 @@ fn read(decoder: impl Read) -> io::Result<Vec<u8>> {
 fn snappy(packed: &[u8]) -> io::Result<Vec<u8>> {
     let mut plain = Vec::new();
     let mut add = |block: &[u8]| {
-        let (start, size) = (plain.len(), snap::raw::decompress_len(block)?);
+        let start = plain.len();
+        let size = snap::raw::decompress_len(block)?;
         check_size(start + size)?;
         plain.resize(start + size, 0);
         io::Result::Ok(snap::raw::Decoder::new().decompress(block, &mut plain[start..])?)

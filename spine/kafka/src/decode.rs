@@ -81,7 +81,8 @@ impl<'a> Decoder<'a> {
     pub(crate) fn skip_tags(&mut self) -> Result<(), Malformed> {
         let count = if self.is_flexible { self.unsigned_varint()? } else { 0 };
         for _ in 0..count {
-            let (_tag, size) = (self.unsigned_varint()?, self.unsigned_varint()?);
+            let _tag = self.unsigned_varint()?;
+            let size = self.unsigned_varint()?;
             self.take(size as usize)?;
         }
         Ok(())

@@ -79,18 +79,24 @@ impl IncomingBatch {
     /// `bytes` is not exactly one valid batch, is too large, or belongs to a transaction.
     pub fn decode(bytes: &Bytes) -> Result<Self, Refusal> {
         let mut input = Decoder::new(bytes);
-        let (_base_offset, size): (i64, u32) = (input.read()?, input.read()?);
+        let _base_offset: i64 = input.read()?;
+        let size: u32 = input.read()?;
         let is_one_batch = size as usize == input.rest.len();
-        let (_leader_epoch, magic): (i32, i8) = (input.read()?, input.read()?);
+        let _leader_epoch: i32 = input.read()?;
+        let magic: i8 = input.read()?;
         if magic != 2 || !is_one_batch {
             return Err(Malformed("a partition takes exactly one batch, in message format 2").into());
         }
         if input.read::<u32>()? != crc32c::crc32c(input.rest) {
             return Err(Code::CorruptMessage.because("the batch does not match its checksum"));
         }
-        let (attributes, _last_delta): (i16, i32) = (input.read()?, input.read()?);
-        let (base_time_ms, _highest_time_ms): (i64, i64) = (input.read()?, input.read()?);
-        let (id, epoch, sequence): (i64, i16, i32) = (input.read()?, input.read()?, input.read()?);
+        let attributes: i16 = input.read()?;
+        let _last_delta: i32 = input.read()?;
+        let base_time_ms: i64 = input.read()?;
+        let _highest_time_ms: i64 = input.read()?;
+        let id: i64 = input.read()?;
+        let epoch: i16 = input.read()?;
+        let sequence: i32 = input.read()?;
         let record_count: u32 = input.read()?;
         if attributes & TRANSACTION_BITS != 0 {
             return Err(Code::InvalidRecord.because("transactions are not supported"));
@@ -133,10 +139,14 @@ impl IncomingBatch {
         let mut headers = StoredHeaders::default();
         let mut extension = Vec::new();
         for index in 0..self.record_count {
-            let (size, left) = (input.varint()?, input.rest.len());
-            let (_attributes, time_delta, _offset_delta) = (input.take(1)?, input.varint()?, input.varint()?);
+            let size = input.varint()?;
+            let left = input.rest.len();
+            let _attributes = input.take(1)?;
+            let time_delta = input.varint()?;
+            let _offset_delta = input.varint()?;
             let content_size = (size as usize).saturating_sub(left - input.rest.len());
-            let (key, payload) = (input.varbytes()?, input.varbytes()?);
+            let key = input.varbytes()?;
+            let payload = input.varbytes()?;
             headers.read(&mut input, event_type, spare_size(content_size))?;
             if (left - input.rest.len()) as i64 != size {
                 return Err(Malformed("a record has the wrong size").into());
@@ -145,7 +155,8 @@ impl IncomingBatch {
             if !self.allowed_times_ms.contains(&time_ms) && time_ms != NO_TIMESTAMP {
                 return Err(invalid_timestamp(index, time_ms, &self.allowed_times_ms));
             }
-            let (null_payload, empty_key) = (payload.is_none(), key.is_some_and(<[u8]>::is_empty));
+            let null_payload = payload.is_none();
+            let empty_key = key.is_some_and(<[u8]>::is_empty);
             let mut record = RecordParts {
                 id: event_id(time_ms, origin.wrapping_add(u128::from(base_sequence + u64::from(index)))),
                 event_type: event_type as u8,

@@ -63,7 +63,8 @@ impl OutgoingBatch {
             && record.header(LARGE_PAYLOAD_HEADER).is_some_and(|name| name.parse::<ArtifactName>().is_ok());
         let payload = if is_large { Some(LARGE_PAYLOAD) } else { payload };
         let header_count = self.encode_headers(record, extension.excess_headers.as_deref(), added);
-        let (time_delta, offset_delta) = (time_ms.wrapping_sub(self.base_time_ms), (offset - self.base_offset) as i64);
+        let time_delta = time_ms.wrapping_sub(self.base_time_ms);
+        let offset_delta = (offset - self.base_offset) as i64;
         let numbers = [time_delta, offset_delta, length(key), length(payload), header_count];
         let size = 1 + numbers.into_iter().map(varint_size).sum::<usize>();
         let size = size + record.key.len() + payload.unwrap_or_default().len() + self.headers.len();

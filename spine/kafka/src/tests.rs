@@ -36,7 +36,8 @@ fn kafka_batch(all: &[Record]) -> Vec<u8> {
 
 /// Converts a batch after correcting its size and CRC.
 fn convert(mut batch: Vec<u8>) -> Result<Batch, Refusal> {
-    let (size, crc) = (batch.len() as u32 - 12, crc32c::crc32c(&batch[21..]));
+    let size = batch.len() as u32 - 12;
+    let crc = crc32c::crc32c(&batch[21..]);
     batch[8..12].copy_from_slice(&size.to_be_bytes());
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
     IncomingBatch::decode(&batch.into())?.convert(EventType::Event, 1)
@@ -72,7 +73,8 @@ fn every_codec_gives_the_same_records_and_refuses_a_bomb() {
 
 #[test]
 fn a_batch_ends_before_an_offset_delta_exceeds_31_bits() {
-    let (mut builder, mut out) = (BatchBuilder::new(), OutgoingBatch::default());
+    let mut builder = BatchBuilder::new();
+    let mut out = OutgoingBatch::default();
     builder.push(&Record::default()).unwrap();
     records(&builder.build(Compression::None, None), |_, record| {
         let pushed = [1, 1 << 31, (1 << 31) + 1].map(|offset| out.push(offset, 7, &record, &[], usize::MAX));

@@ -98,7 +98,8 @@ impl Admission {
         if overwrites_pin(state, &command) {
             return Err(error(ErrorKind::AlreadyExists, "the administrator has chosen the partition's leader"));
         }
-        let (adds_replicas, mut next) = (adds_replicas(&command), state.clone());
+        let adds_replicas = adds_replicas(&command);
+        let mut next = state.clone();
         let apply = || Ok(next.apply(command).inspect_err(|cause| self.quota_refusals.note(cause)).is_ok());
         let is_applied = catch_panic_sync(apply).map_err(|_| {
             error(
@@ -153,14 +154,16 @@ mod tests {
     }
 
     fn create(name: &str, partitions: u32, replication: u32) -> wire::MetadataCommand {
-        let (tenant, name) = ("acme".into(), name.into());
+        let tenant = "acme".into();
+        let name = name.into();
         let config = wire::TopicConfig { tenant, name, partitions, replication, retention_ms: 1, ..Default::default() };
         command(Command::CreateTopic(wire::CreateTopicCommand { config: Some(config), ..Default::default() }))
     }
 
     /// Three nodes with one replica each. Node 1 reports no capacity, node 2 holds 100 replicas and node 3 `smallest`.
     fn cluster(smallest: u64) -> (MetadataState, Admission) {
-        let (mut state, admission) = (MetadataState::default(), Admission::default());
+        let mut state = MetadataState::default();
+        let admission = Admission::default();
         let nodes = (1..=3).map(|node| wire::NodeInfo { node, ..Default::default() }).collect();
         state.apply(command(Command::FormCluster(wire::FormClusterCommand { nodes }))).unwrap();
         for (node, replica_count_max) in [(1, None), (2, Some(100)), (3, Some(smallest))] {

@@ -33,7 +33,8 @@ impl MetadataState {
     /// Fills in the settings that an artifacts topic inherits from its jobs topic.
     pub(super) fn complete_artifacts(&self, config: &mut wire::TopicConfig) -> Result<(), Error> {
         self.require_feature(Feature::Artifacts)?;
-        let (tenant, jobs) = (&config.tenant, &config.artifacts_of);
+        let tenant = &config.tenant;
+        let jobs = &config.artifacts_of;
         let reject = |problem: String| Err(invalid("artifacts_of", problem));
         if config.class != TopicClass::Events.name() {
             return reject(format!(
@@ -76,7 +77,9 @@ mod tests {
     fn create(state: &mut MetadataState, name: &str, artifacts_of: &str) -> Result<Option<Arc<Topic>>, Error> {
         let retention_ms = if artifacts_of.is_empty() { 1_000 } else { 0 };
         let partitions = if artifacts_of.is_empty() { 3 } else { 0 };
-        let (tenant, name, artifacts_of) = ("acme".to_owned(), name.to_owned(), artifacts_of.to_owned());
+        let tenant = "acme".to_owned();
+        let name = name.to_owned();
+        let artifacts_of = artifacts_of.to_owned();
         let config = wire::TopicConfig { tenant, name, artifacts_of, retention_ms, partitions, ..Default::default() };
         run(state, Command::CreateTopic(CreateTopicCommand { config: Some(config), ..Default::default() }))
     }

@@ -28,7 +28,8 @@ pub const CANARY_LIMITS_DEFAULT: CanaryLimits = CanaryLimits {
 
 /// The `given` limits, with the absent ones from `known`.
 pub fn complete_limits(given: Option<CanaryLimits>, known: Option<CanaryLimits>) -> Result<CanaryLimits, Error> {
-    let (given, known) = (given.unwrap_or_default(), known.unwrap_or(CANARY_LIMITS_DEFAULT));
+    let given = given.unwrap_or_default();
+    let known = known.unwrap_or(CANARY_LIMITS_DEFAULT);
     let limits = CanaryLimits {
         extra_failures: given.extra_failures.or(known.extra_failures),
         latency_percent: given.latency_percent.or(known.latency_percent),
@@ -50,7 +51,8 @@ pub fn complete_limits(given: Option<CanaryLimits>, known: Option<CanaryLimits>)
 }
 
 fn still_running(canary: &Canary) -> Error {
-    let (operator, topic) = (canary.promotion().operator(), &canary.promotion().topic);
+    let operator = canary.promotion().operator();
+    let topic = &canary.promotion().topic;
     invalid("promotion", format!("a canary of {operator} is running on {topic}; complete or undo it first"))
 }
 
@@ -108,10 +110,12 @@ impl MetadataState {
         if !(1..Canary::SHARE_ALL).contains(&new.share) {
             return Err(invalid("share", "the share must be above 0% and below 100%"));
         }
-        let (tenant, promotion) = (&new.tenant, new.promotion());
+        let tenant = &new.tenant;
+        let promotion = new.promotion();
         self.check_queue_owner(tenant, promotion)?;
         if let Some(running) = self.canary(tenant, promotion).filter(|known| known.is_running()) {
-            let (id, limits) = (running.id, complete_limits(new.limits, running.limits)?);
+            let id = running.id;
+            let limits = complete_limits(new.limits, running.limits)?;
             self.change_canary(id, |canary| (canary.share, canary.limits) = (new.share, Some(limits)));
             return Ok(());
         }

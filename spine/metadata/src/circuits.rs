@@ -297,7 +297,8 @@ impl MetadataState {
         revision: u64,
     ) -> CircuitEdge {
         let number = |name: &str| self.topic(tenant, name).map_or(0, |topic| topic.id);
-        let (from_topic, to_topic) = (number(&spec.from), number(&spec.to));
+        let from_topic = number(&spec.from);
+        let to_topic = number(&spec.to);
         let is_same =
             |edge: &&CircuitEdge| edge.name == spec.name && (edge.from_topic, edge.to_topic) == (from_topic, to_topic);
         if let Some((known, edge)) = known.and_then(|known| Some((known, known.edges.iter().find(is_same)?))) {
@@ -361,7 +362,8 @@ impl MetadataState {
             };
             self.topic(tenant, name).ok_or_else(|| about(edge, field, missing()))
         };
-        let (from, to) = (topic("from", &edge.from)?, topic("to", &edge.to)?);
+        let from = topic("from", &edge.from)?;
+        let to = topic("to", &edge.to)?;
         if !is_broker_edge(edge) {
             let is_served = from.config.class == TopicClass::Jobs.name() && from.config.results_topic == edge.to;
             let problem = format!(

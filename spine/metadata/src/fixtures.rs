@@ -243,14 +243,18 @@ fn format_4_matches_its_fixture() {
         run(Command::StartReplay(wire::StartReplayCommand { spec: Some(spec(name)), time_ms: TIME_MS, request_id }));
     }
     let change = |name: &str, number, change: wire::ReplayChange| {
-        let (tenant, name, time_ms) = ("acme".into(), name.into(), TIME_MS + 1);
+        let tenant = "acme".into();
+        let name = name.into();
+        let time_ms = TIME_MS + 1;
         Command::ChangeReplay(wire::ChangeReplayCommand { tenant, name, number, change: change.into(), time_ms })
     };
     run(change("gone", 2, wire::ReplayChange::Cancel));
     run(change("gone", 2, wire::ReplayChange::Delete));
     run(change("better", 1, wire::ReplayChange::Pause));
     let part = wire::ReplayPart { partition: 1, done: true, jobs: 2, cut_short: true, skips: None };
-    let (tenant, name, part) = ("acme".into(), "better".into(), Some(part));
+    let tenant = "acme".into();
+    let name = "better".into();
+    let part = Some(part);
     run(Command::FinishReplayPart(wire::FinishReplayPartCommand { tenant, name, number: 1, part, time_ms: TIME_MS }));
     let promotion = wire::Promotion {
         topic: "a.jobs".into(),
@@ -313,13 +317,16 @@ fn format_6_matches_its_fixture() {
     };
     run(Command::AddPolicy(wire::AddPolicyCommand { policy: Some(policy.clone()) }));
     let bind = |pattern: &str, shadow| {
-        let (tenant, pattern, policy) = ("acme".into(), pattern.into(), "limits".into());
+        let tenant = "acme".into();
+        let pattern = pattern.into();
+        let policy = "limits".into();
         let binding = Some(wire::PolicyBinding { tenant, pattern, policy, shadow, time_ms: TIME_MS });
         Command::BindPolicy(wire::BindPolicyCommand { binding })
     };
     run(bind("a.*", false));
     run(bind("b", true));
-    let (issuer, keys) = ("https://id.example".to_owned(), Bytes::from_static(br#"{"keys": []}"#));
+    let issuer = "https://id.example".to_owned();
+    let keys = Bytes::from_static(br#"{"keys": []}"#);
     let keys = wire::IssuerKeys { issuer, keys, heard_ms: TIME_MS };
     run(Command::SetIssuerKeys(wire::SetIssuerKeysCommand { keys: Some(keys.clone()) }));
     let revocation = wire::Revocation {
@@ -351,7 +358,9 @@ fn format_7_matches_its_fixture() {
     };
     run(Command::RaiseFormat(wire::RaiseFormatCommand { format: 7 }));
     let job = Some(wire::EdgeJobOptions { others: "keep".into(), priority: "5".into(), ..Default::default() });
-    let (name, from, to) = ("urgent".into(), "b".into(), "a.jobs".into());
+    let name = "urgent".into();
+    let from = "b".into();
+    let to = "a.jobs".into();
     run(Command::ApplyCircuit(wire::ApplyCircuitCommand {
         tenant: "acme".into(),
         name: "music".into(),
@@ -400,7 +409,8 @@ fn format_8_matches_its_fixture() {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
     };
     run(Command::RaiseFormat(wire::RaiseFormatCommand { format: 8 }));
-    let (name, results_topic) = ("bowls.jobs".into(), "bowls.features".into());
+    let name = "bowls.jobs".into();
+    let results_topic = "bowls.features".into();
     let jobs =
         wire::TopicConfig { name, results_topic, exclusive: true, retention_ms: 3_600_000, ..Default::default() };
     run(topic(jobs, b"request 8"));
@@ -470,7 +480,8 @@ fn format_9_matches_its_fixture() {
         load_test: load_test.clone(),
         delete: false,
     });
-    let (tenant, subject) = ("acme".into(), "ada".into());
+    let tenant = "acme".into();
+    let subject = "ada".into();
     run(Command::ChangeOperatorVersion(wire::ChangeOperatorVersionCommand {
         tenant,
         change,
@@ -520,15 +531,20 @@ fn format_10_matches_its_fixture() {
         fair: Some(true),
         ..Default::default()
     });
-    let (tenant, name) = ("acme".into(), "a.jobs".into());
+    let tenant = "acme".into();
+    let name = "a.jobs".into();
     run(Command::AlterTopic(wire::AlterTopicCommand { tenant, name, topic_id, queue, ..Default::default() }));
-    let (topic, cron, zone) = ("a.jobs".into(), "30 2 * * *".into(), "Europe/Berlin".into());
+    let topic = "a.jobs".into();
+    let cron = "30 2 * * *".into();
+    let zone = "Europe/Berlin".into();
     let schedule = wire::Schedule { topic, cron, zone, payload: "{}".into(), ..Default::default() };
     use wire::schedule_command::Change;
     for (time_ms, change) in
         (TIME_MS..).zip([Change::Set(schedule.clone()), Change::Paused(true), Change::Set(schedule.clone())])
     {
-        let (tenant, name, topic) = ("acme".into(), "nightly".into(), "a.jobs".into());
+        let tenant = "acme".into();
+        let name = "nightly".into();
+        let topic = "a.jobs".into();
         run(Command::Schedule(wire::ScheduleCommand { tenant, name, time_ms, topic, change: Some(change) }));
     }
     let encoded = state.encode();
@@ -553,7 +569,9 @@ fn format_11_matches_its_fixture() {
     let archive = wire::ClusterArchive { id: 77, claimed: true, sources: vec!["s3://old/bus".into()], disabled: false };
     run(Command::Archive(wire::ClusterArchive { claimed: false, ..archive.clone() }));
     run(Command::Archive(archive.clone()));
-    let (tenant, name, local_retention_bytes) = ("acme".into(), "a.jobs".into(), Some(1 << 30));
+    let tenant = "acme".into();
+    let name = "a.jobs".into();
+    let local_retention_bytes = Some(1 << 30);
     let alter = wire::AlterTopicCommand { tenant, name, topic_id, local_retention_bytes, ..Default::default() };
     run(Command::AlterTopic(alter));
     let events = wire::TopicConfig {
@@ -583,7 +601,9 @@ fn format_14_matches_its_fixture() {
     let mut state = state();
     let mut run = |command: Command| state.apply(wire::MetadataCommand { command: Some(command) }).map(drop);
     let promotion = |version: &str| {
-        let (topic, operator_type, retires) = ("a.jobs".into(), "embed".into(), vec!["1".into()]);
+        let topic = "a.jobs".into();
+        let operator_type = "embed".into();
+        let retires = vec!["1".into()];
         Some(wire::Promotion {
             topic,
             operator_type,

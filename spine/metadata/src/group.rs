@@ -123,7 +123,8 @@ impl StateMachine for Machine {
     }
 
     fn fresh(&self) -> Box<dyn StateMachine> {
-        let (configured, published) = (self.configured.clone(), watch::Sender::default());
+        let configured = self.configured.clone();
+        let published = watch::Sender::default();
         Box::new(Self { state: MetadataState::default(), configured, published })
     }
 }
@@ -506,7 +507,8 @@ impl MetadataGroup {
     async fn mark_seen(&self) {
         let mut published = self.watch();
         loop {
-            let (node, metadata_replica) = (self.node.0, self.group.replica().0);
+            let node = self.node.0;
+            let metadata_replica = self.group.replica().0;
             let is_missing = |info: &wire::NodeInfo| info.node == node && !info.seen;
             let current = published.borrow_and_update().clone();
             if current.state.nodes().iter().any(is_missing) {
@@ -608,7 +610,8 @@ impl MetadataGroup {
         if state.node_settings(self.node.0).is_some() {
             return Some(Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST }));
         }
-        let (deadline, mut nodes) = (Instant::now() + BOOTSTRAP_TIMEOUT, Vec::new());
+        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
+        let mut nodes = Vec::new();
         for info in state.nodes() {
             // Each has opened its replica and may not take requests yet.
             let report = loop {

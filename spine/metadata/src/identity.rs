@@ -68,7 +68,8 @@ impl MetadataState {
         }
         if added.id.len().max(added.subject.len()) > limits::REVOCATION_NAME_SIZE_MAX {
             let field = if added.id.is_empty() { "subject" } else { "id" };
-            let (size, limit) = (added.id.len().max(added.subject.len()), limits::REVOCATION_NAME_SIZE_MAX);
+            let size = added.id.len().max(added.subject.len());
+            let limit = limits::REVOCATION_NAME_SIZE_MAX;
             return Err(invalid(field, format!("{field} has {size} bytes, the limit is {limit}")));
         }
         let mut all = Vec::clone(&self.identity.revocations);
@@ -191,7 +192,9 @@ mod tests {
         revoke(&mut state, "2", "", 300, 100).unwrap();
         assert_eq!(known(&state), [("ada".into(), 20, 200), ("2".into(), 100, 300)]);
         let restore = |id: &str, subject: &str| {
-            let (tenant, id, subject) = ("acme".into(), id.into(), subject.into());
+            let tenant = "acme".into();
+            let id = id.into();
+            let subject = subject.into();
             Command::RestoreTokens(wire::RestoreTokensCommand { tenant, id, subject, time_ms: 0 })
         };
         run(&mut state, restore("", "ada")).unwrap();

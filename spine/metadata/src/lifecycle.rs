@@ -120,7 +120,8 @@ impl MetadataState {
 
     /// Lists every unmet requirement for production in one error, each with the command that meets it.
     fn check_production(&self, record: &OperatorVersion, was_approved: bool) -> Result<(), Error> {
-        let (tenant, name) = (&record.tenant, record.name());
+        let tenant = &record.tenant;
+        let name = record.name();
         let mut missing = Vec::new();
         let load_test = format!("`arqon operator load-test {name}`");
         match (&record.load_test, &record.slo) {
@@ -233,10 +234,12 @@ mod tests {
         version: &str,
         edit: impl FnOnce(&mut wire::ChangeOperatorVersionRequest),
     ) -> Result<(), Error> {
-        let (operator_type, version) = ("genesis".to_owned(), version.to_owned());
+        let operator_type = "genesis".to_owned();
+        let version = version.to_owned();
         let mut change = wire::ChangeOperatorVersionRequest { operator_type, version, ..Default::default() };
         edit(&mut change);
-        let (tenant, subject) = ("acme".to_owned(), "ada".to_owned());
+        let tenant = "acme".to_owned();
+        let subject = "ada".to_owned();
         state.change_operator_version(wire::ChangeOperatorVersionCommand {
             tenant,
             change: Some(change),

@@ -251,8 +251,10 @@ impl MetadataState {
     /// Within those zones, the groups of a queue partition choose the same node.
     fn move_all_from(&mut self, node: u64) {
         let mut affinity = self.affinity();
-        let (mut load, zones) = (self.load(), self.zones());
-        let (addresses, mut next_replica) = (self.nodes.clone(), self.next_replica);
+        let mut load = self.load();
+        let zones = self.zones();
+        let addresses = self.nodes.clone();
+        let mut next_replica = self.next_replica;
         for placement in self.placements() {
             let mut target = wanted_replicas(placement).to_vec();
             let Some(at) = target.iter().position(|at| at.node == node) else { continue };
@@ -319,7 +321,8 @@ impl MetadataState {
         if to.leaving {
             return Err(invalid("to", format!("node {} is being decommissioned", command.to)));
         }
-        let (replica, zones) = (self.next_replica, self.zones());
+        let replica = self.next_replica;
+        let zones = self.zones();
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
             let message = "the partition is already being moved; wait for the move or cancel it";
@@ -381,9 +384,11 @@ impl MetadataState {
     pub(super) fn extend_partition(&mut self, group: u64) -> Result<(), Error> {
         let topic = self.topics().find(|topic| topic.partitions.iter().any(|at| at.group == group));
         let wanted = topic.map_or(0, |topic| topic.config.replication as usize);
-        let (load, zones) = (self.load(), self.zones());
+        let load = self.load();
+        let zones = self.zones();
         let affinity = self.affinity();
-        let (nodes, replica) = (self.nodes.clone(), self.next_replica);
+        let nodes = self.nodes.clone();
+        let replica = self.next_replica;
         let placement = self.placement(group)?;
         if !placement.target.is_empty() || placement.replicas.len() >= wanted {
             return Err(error(

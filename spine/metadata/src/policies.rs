@@ -122,7 +122,8 @@ impl MetadataState {
     /// Lists the policies (without their modules) and bindings of one tenant, or of all tenants.
     pub fn list_policies(&self, tenant: Option<&str>) -> (Vec<PolicyState>, Vec<PolicyBinding>) {
         let wanted = self.policies.by_tenant.iter().filter(|(name, _)| tenant.is_none_or(|tenant| tenant == **name));
-        let (mut policies, mut bindings) = (Vec::new(), Vec::new());
+        let mut policies = Vec::new();
+        let mut bindings = Vec::new();
         for (_, of_tenant) in wanted {
             let without_module = |policy: &Arc<PolicyState>| PolicyState { module: Bytes::new(), ..(**policy).clone() };
             policies.extend(of_tenant.policies.values().map(without_module));
@@ -294,7 +295,8 @@ fn check_pattern(pattern: &str) -> Result<(), Error> {
 impl MetadataState {
     /// Whether both states have the same policies and bindings.
     pub fn has_same_policies(&self, other: &Self) -> bool {
-        let (one, other) = (&self.policies.by_tenant, &other.policies.by_tenant);
+        let one = &self.policies.by_tenant;
+        let other = &other.policies.by_tenant;
         one.len() == other.len()
             && one.iter().zip(other).all(|(one, other)| one.0 == other.0 && Arc::ptr_eq(one.1, other.1))
     }
@@ -329,7 +331,9 @@ mod tests {
     }
 
     fn bind(state: &mut MetadataState, pattern: &str, policy: &str, shadow: bool) -> Result<(), Error> {
-        let (tenant, pattern, policy) = ("acme".into(), pattern.into(), policy.into());
+        let tenant = "acme".into();
+        let pattern = pattern.into();
+        let policy = policy.into();
         let binding = Some(PolicyBinding { tenant, pattern, policy, shadow, time_ms: 1 });
         run(state, Command::BindPolicy(wire::BindPolicyCommand { binding }))
     }
@@ -365,7 +369,8 @@ mod tests {
         bind(&mut state, "x", "a", false).unwrap();
         let before = state.clone();
         let remove = |state: &mut MetadataState| {
-            let (tenant, name) = ("acme".into(), "a".into());
+            let tenant = "acme".into();
+            let name = "a".into();
             run(state, Command::RemovePolicy(wire::RemovePolicyCommand { tenant, name }))
         };
         assert!(remove(&mut state).unwrap_err().message.contains("\"x\""));

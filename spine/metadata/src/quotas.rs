@@ -119,7 +119,8 @@ fn has_counted_limit(quota: &wire::Quota) -> bool {
 
 fn check_growth(quota: &wire::Quota, before: &wire::TenantUsage, after: &wire::TenantUsage) -> Result<(), Error> {
     for kind in COUNTED {
-        let (used, wanted) = (kind.used(before), kind.used(after));
+        let used = kind.used(before);
+        let wanted = kind.used(after);
         if let Some(limit) = kind.limit(quota).filter(|limit| wanted > used.max(*limit)) {
             let used = format_args!("{used} and this would add {}", wanted - used);
             return Err(quota_exceeded(&quota.tenant, kind, used, limit));

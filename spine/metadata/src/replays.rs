@@ -290,7 +290,8 @@ impl MetadataState {
         use limits::{SAMPLE_COUNT_MAX, SAMPLE_REPLAY_COUNT_MAX, SAMPLES_SIZE_MAX};
         self.require_feature(Feature::OperatorLifecycle)?;
         check_schema(&new.sample_schema)?;
-        let (count, size) = (new.samples.len(), new.samples.iter().map(|sample| sample.len()).sum::<usize>());
+        let count = new.samples.len();
+        let size = new.samples.iter().map(|sample| sample.len()).sum::<usize>();
         let running_count = self.replays_of(&new.tenant).filter(|other| !spec(other).samples.is_empty()).count();
         let message = if new.effects {
             "sample jobs cannot have effects; replay past jobs instead".to_owned()
@@ -380,7 +381,8 @@ impl MetadataState {
         };
         if command.undo {
             let last = self.replays.promotions.iter().rposition(is_same_operator);
-            let (operator, topic) = (&promotion.operator_type, &promotion.topic);
+            let operator = &promotion.operator_type;
+            let topic = &promotion.topic;
             let missing = || invalid("operator", format!("no version of {operator:?} was promoted on {topic:?}"));
             let undone = self.replays.promotions.remove(last.ok_or_else(missing)?);
             self.forget_canaries_of(&command.tenant, &undone.promotion.unwrap_or_default());
@@ -419,7 +421,8 @@ mod tests {
         run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes })).unwrap();
         run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Replays.format() })).unwrap();
         for name in ["genesis.jobs", "plain"] {
-            let (tenant, name) = ("acme".into(), name.into());
+            let tenant = "acme".into();
+            let name = name.into();
             let config = wire::TopicConfig { tenant, name, partitions: 2, retention_ms: 1, ..Default::default() };
             let command = wire::CreateTopicCommand { config: Some(config), request_id: Bytes::new() };
             run(&mut state, Command::CreateTopic(command)).unwrap();
@@ -445,7 +448,8 @@ mod tests {
 
     fn change(state: &mut MetadataState, name: &str, change: ReplayChange) -> Result<(), Error> {
         let number = state.replay("acme", name).map_or(0, |replay| replay.number);
-        let (tenant, name) = ("acme".into(), name.into());
+        let tenant = "acme".into();
+        let name = name.into();
         let command = wire::ChangeReplayCommand { tenant, name, number, change: change.into(), time_ms: 9 };
         run(state, Command::ChangeReplay(command))
     }
@@ -460,7 +464,8 @@ mod tests {
         assert_eq!(state.topic("acme", "genesis.replays.results").unwrap().partitions.len(), 2);
         let part = |done| ReplayPart { partition: 0, done, jobs: 6, ..Default::default() };
         let report = |state: &mut MetadataState, part| {
-            let (tenant, name) = ("acme".into(), "x".into());
+            let tenant = "acme".into();
+            let name = "x".into();
             let command = FinishReplayPartCommand { tenant, name, number: 1, part: Some(part), time_ms: 8 };
             run(state, Command::FinishReplayPart(command)).unwrap();
         };
@@ -526,7 +531,9 @@ mod tests {
     fn frequent_promotions_do_not_evict_another_operators_only_promotion() {
         let mut state = state();
         for (night, kind) in ["rare"].into_iter().chain(["nightly"; 2 * PROMOTION_COUNT_MAX]).enumerate() {
-            let (topic, operator_type, version) = ("genesis.jobs".into(), kind.into(), night.to_string());
+            let topic = "genesis.jobs".into();
+            let operator_type = kind.into();
+            let version = night.to_string();
             let new = Promotion { topic, operator_type, version, ..Default::default() };
             for promotion in state.promotions_to_resubmit("acme").unwrap().into_iter().chain([new]) {
                 let command = PromoteCommand { tenant: "acme".into(), promotion: Some(promotion), undo: false };

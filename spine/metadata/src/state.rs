@@ -492,7 +492,8 @@ impl MetadataState {
     }
 
     pub(super) fn delete_topic(&mut self, command: &wire::DeleteTopicCommand) -> Result<(), Error> {
-        let (tenant, name) = (&command.tenant, &command.name);
+        let tenant = &command.tenant;
+        let name = &command.name;
         if tenant == SYSTEM_TENANT {
             return Err(invalid("name", format!("topic {name:?} is a system topic and cannot be deleted")));
         }
@@ -567,7 +568,8 @@ impl MetadataState {
 
     pub(super) fn place(&mut self, config: wire::TopicConfig, request_id: &Bytes) -> Arc<Topic> {
         let partitions = self.place_partitions(config.partitions as usize, config.replication);
-        let (tenant, name) = (config.tenant.clone(), config.name.clone());
+        let tenant = config.tenant.clone();
+        let name = config.name.clone();
         let topic = Arc::new(Topic {
             id: self.next_topic,
             schemas: None,
@@ -908,7 +910,8 @@ mod tests {
         let mut state = formed(1);
         let old = create(&mut state, config("a"), b"").unwrap();
         let late = || {
-            let (tenant, name) = ("acme".into(), "a".into());
+            let tenant = "acme".into();
+            let name = "a".into();
             Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name, topic_id: old.id, group: 0 })
         };
         run(&mut state, late()).unwrap();

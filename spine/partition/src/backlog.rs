@@ -135,7 +135,9 @@ async fn add_undelivered_ages(replica: &Replica, depths: &mut [QueueDepth]) {
 /// The offsets and time of the batch that holds `offset`. `None` if it was just trimmed, or is damaged, which the
 /// storage metrics report.
 async fn batch_time(replica: &Replica, offset: u64) -> Option<(Range<u64>, u64)> {
-    let (log, offset, through) = (replica.group.log(), Offset(offset), RaftIndex(u64::MAX));
+    let log = replica.group.log();
+    let offset = Offset(offset);
+    let through = RaftIndex(u64::MAX);
     let read = if log.is_recent(offset) {
         log.read_data(offset, through, 1)
     } else {
@@ -163,7 +165,8 @@ fn edge_lags(replica: &Replica, circuits: &Circuits, end: u64) -> Vec<EdgeLag> {
         } else {
             EdgeCondition::Blocked
         };
-        let (circuit, edge) = (settings.definition.circuit.clone(), settings.definition.edge.clone());
+        let circuit = settings.definition.circuit.clone();
+        let edge = settings.definition.edge.clone();
         Some(EdgeLag { circuit, edge, event_count: end.saturating_sub(progress.next), state })
     };
     circuits.statuses().into_iter().filter_map(lag).collect()

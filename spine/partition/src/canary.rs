@@ -113,7 +113,8 @@ pub fn run_time_count(counts: &AttemptCounts) -> u64 {
 
 /// 0 without run times.
 pub fn quantile_ms(counts: &AttemptCounts, quantile: f64) -> f64 {
-    let (rank, mut sum) = (run_time_count(counts) as f64 * quantile, 0);
+    let rank = run_time_count(counts) as f64 * quantile;
+    let mut sum = 0;
     let bucket = counts.run_times.iter().position(|count| {
         sum += count;
         sum as f64 >= rank

@@ -68,7 +68,8 @@ impl Depths {
         retained: &Range<u64>,
         attempts_max: u32,
     ) -> Vec<QueueDepth> {
-        let (retry_times, now) = (self.retry_times(), Instant::now());
+        let retry_times = self.retry_times();
+        let now = Instant::now();
         let shared = machine.lock();
         let jobs = shared.state.jobs();
         let existing = shared.state.live_queues().map(|(group, queue)| (group, Some(queue)));

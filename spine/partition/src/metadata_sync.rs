@@ -38,7 +38,8 @@ impl MetadataSync {
 
     /// Proposes metadata changes that the log lacks, while this replica leads.
     pub(super) async fn run(self) {
-        let (mut settings, mut edges) = (self.replica.settings.subscribe(), self.replica.edges.subscribe());
+        let mut settings = self.replica.settings.subscribe();
+        let mut edges = self.replica.edges.subscribe();
         loop {
             let current = *settings.borrow_and_update();
             edges.borrow_and_update();

@@ -235,7 +235,8 @@ impl Partition {
         let dropped_unworked = self.parts.retention.dropped_unworked();
         let holders = self.parts.holds.statuses(status.committed);
         let edges = self.parts.circuits.statuses();
-        let (raft_group, backlogs) = (self.group_id().0, backlog::queue_backlogs(self.replica()));
+        let raft_group = self.group_id().0;
+        let backlogs = backlog::queue_backlogs(self.replica());
         let archive = self.archive_status();
         let layouts = self.replica().machine.lock().state.layouts().to_vec();
         wire::PartitionStatus {
@@ -262,7 +263,8 @@ impl Partition {
 
     /// The answer to a request that names an artifacts topic.
     pub fn artifacts_status(&self, request: &wire::StatusRequest) -> wire::PartitionStatus {
-        let (raft_group, term) = (self.group_id().0, self.group().status().term.0);
+        let raft_group = self.group_id().0;
+        let term = self.group().status().term.0;
         let state = &self.replica().machine.lock().state;
         // The source of a deleted edge is unknown, so it may have been this queue.
         let is_deleted = |edge| !matches!(self.replica().services.is_edge_open(edge), Ok(true));
@@ -276,7 +278,8 @@ impl Partition {
 
     /// The answer to a request that names joined topics.
     pub fn joins_status(&self, topics: &[String]) -> wire::PartitionStatus {
-        let (raft_group, term) = (self.group_id().0, self.group().status().term.0);
+        let raft_group = self.group_id().0;
+        let term = self.group().status().term.0;
         let joins_ms = self.parts.holds.joins.oldest_ms(topics);
         let handover_targets = self.replica().machine.lock().state.handover_targets().topics();
         wire::PartitionStatus { raft_group, term, joins_ms, handover_targets, ..Default::default() }

@@ -90,7 +90,9 @@ impl Replica {
             .limit_segment_size(settings.borrow().segment_size_max(class_of(&facts.topic), group.log().store_space()));
         let PartitionSpec { topic, topic_id, edges, replays, schedules, .. } = facts;
         let class = class_of(&topic);
-        let (status, edges, replays) = (group.watch(), watch::Sender::new(edges), watch::Sender::new(replays));
+        let status = group.watch();
+        let edges = watch::Sender::new(edges);
+        let replays = watch::Sender::new(replays);
         Self {
             group,
             status,
@@ -127,7 +129,8 @@ impl Replica {
         activity: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        let (replica, task) = (self.clone(), Box::pin(task));
+        let replica = self.clone();
+        let task = Box::pin(task);
         tokio::spawn(async move {
             if let Err(payload) = AssertUnwindSafe(task).catch_unwind().await {
                 replica.group.halt(activity, &*payload);
@@ -305,7 +308,8 @@ impl Replica {
     pub(super) fn status(&self) -> wire::PartitionStatus {
         let status = self.group.status();
         let committed = self.group.readable().borrow().next_offset;
-        let (log, log_start) = (self.group.log(), self.first_offset());
+        let log = self.group.log();
+        let log_start = self.first_offset();
         let shared = self.machine.lock();
         let queues = shared.state.queues().map(|(group, queue)| wire::QueueStatus {
             group: group.to_owned(),

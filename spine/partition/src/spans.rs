@@ -31,7 +31,9 @@ pub(super) fn record_stored(replica: &Replica, batch: &Batch, base_offset: Offse
     if replica.class == TopicClass::System || !replica.topic.artifacts_of.is_empty() {
         return;
     }
-    let (elapsed, end_ns, is_result) = (started.elapsed(), now_ns(), replica.class == TopicClass::Results);
+    let elapsed = started.elapsed();
+    let end_ns = now_ns();
+    let is_result = replica.class == TopicClass::Results;
     visit_records(batch, |index, record, stamp| {
         let position = position(replica, base_offset.0 + u64::from(index));
         let context = match stamp {

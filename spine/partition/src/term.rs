@@ -28,7 +28,8 @@ pub(crate) struct Leading {
 impl Leading {
     /// The current term, if this replica leads and the partition is not closing.
     pub(super) fn now(replica: &Arc<Replica>, submissions: &WeakSubmitQueue) -> Option<Self> {
-        let (term, submissions) = (replica.leading_term()?, submissions.upgrade()?);
+        let term = replica.leading_term()?;
+        let submissions = submissions.upgrade()?;
         Some(Self { replica: replica.clone(), submissions, term })
     }
 

@@ -90,7 +90,8 @@ impl ArchiveApi {
         let mut status =
             wire::ArchiveStatusResponse { archive: published.state.archive().cloned(), ..Default::default() };
         let mut has_checked = false;
-        let (reports, mut read_losses) = (self.reports().await, Vec::new());
+        let reports = self.reports().await;
+        let mut read_losses = Vec::new();
         // A configured node only relays this error, so "this node" would blame the wrong one.
         let relayed = not_configured().message;
         let unconfigured = Vec::from_iter(reports.iter().filter(|(_, it)| !it.is_configured).map(|(node, _)| *node));
@@ -113,7 +114,8 @@ impl ArchiveApi {
             status.problems.extend(problems.map(|problem| format!("node {node}: {problem}")));
         }
         if let Some(backups) = &self.backups {
-            let (archive, config) = (backups.node.archive(), backups.node.config.clone());
+            let archive = backups.node.archive();
+            let config = backups.node.config.clone();
             (status.endpoint, status.region) = (config.endpoint.unwrap_or_default(), config.region.unwrap_or_default());
             archive.url().clone_into(&mut status.url);
             let (newest, check) = tokio::join!(
@@ -154,7 +156,8 @@ impl ArchiveApi {
         let leaders =
             self.statuses.by_raft_group(topics().flat_map(|it| &it.partitions).map(|at| at.group).collect()).await;
         for topic in topics() {
-            let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());
+            let tenant = topic.config.tenant.clone();
+            let name = topic.config.name.clone();
             let mut sum = wire::TopicArchiveStatus { tenant, topic: name, ..Default::default() };
             for placement in &topic.partitions {
                 let Some(leader) = leaders.get(&placement.group) else {

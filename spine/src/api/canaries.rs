@@ -39,7 +39,8 @@ impl OperatorApi {
         if promotion.encoded_len() > PROMOTION_SIZE_MAX {
             return Err(invalid("promotion", format!("the promotion is over its limit of {PROMOTION_SIZE_MAX} bytes")));
         }
-        let (metadata, tenant) = (&self.router.metadata, session.tenant.clone());
+        let metadata = &self.router.metadata;
+        let tenant = session.tenant.clone();
         metadata.refresh().await;
         self.router.current_topic(&tenant, &promotion.topic)?;
         self.require_single_queue(session, &mut promotion)?;
@@ -180,12 +181,14 @@ impl OperatorApi {
         tenant: &str,
         promotion: &wire::Promotion,
     ) -> Result<Vec<wire::WorkerPool>, Error> {
-        let (observed, mut pools) = (observe(&self.router, tenant, 0, promotion).await, Vec::new());
+        let observed = observe(&self.router, tenant, 0, promotion).await;
+        let mut pools = Vec::new();
         add_pools(&mut pools, &observed.pools);
         if !pools.is_empty() {
             return Ok(pools);
         }
-        let (operator, topic) = (promotion.operator(), &promotion.topic);
+        let operator = promotion.operator();
+        let topic = &promotion.topic;
         if !observed.is_complete {
             return Err(error(ErrorKind::Overloaded, format!("some partition leaders of {topic} did not respond")));
         }

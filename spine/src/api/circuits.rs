@@ -62,8 +62,8 @@ impl CircuitApi {
             let known = published.state.circuit(&session.tenant, &name)?;
             let revision = known.revisions.iter().find(|revision| revision.revision == rollback_to);
             let missing = || {
-                let (first, last) =
-                    (known.revisions.first().map_or(0, |first| first.revision), current(known).revision);
+                let first = known.revisions.first().map_or(0, |first| first.revision);
+                let last = current(known).revision;
                 let problem = format!(
                     "circuit {name:?} has no revision {rollback_to}; the stored revisions are {first} to {last}"
                 );
@@ -160,7 +160,9 @@ impl CircuitApi {
         request: wire::PauseCircuitRequest,
     ) -> Result<wire::CircuitChangeResponse, Error> {
         authorize(session, &request)?;
-        let (tenant, name, edge) = (session.tenant.clone(), request.name.clone(), request.edge);
+        let tenant = session.tenant.clone();
+        let name = request.name.clone();
+        let edge = request.edge;
         let command = |circuit_id| {
             Command::PauseCircuit(wire::PauseCircuitCommand { tenant, name, circuit_id, edge, paused: true })
         };
@@ -173,7 +175,10 @@ impl CircuitApi {
         request: wire::ResumeCircuitRequest,
     ) -> Result<wire::CircuitChangeResponse, Error> {
         authorize(session, &request)?;
-        let (tenant, name, edge, from) = (session.tenant.clone(), request.name.clone(), request.edge, request.from);
+        let tenant = session.tenant.clone();
+        let name = request.name.clone();
+        let edge = request.edge;
+        let from = request.from;
         let command =
             |circuit_id| Command::ResumeCircuit(wire::ResumeCircuitCommand { tenant, name, circuit_id, edge, from });
         self.change(session, &request.name, command).await
@@ -185,7 +190,8 @@ impl CircuitApi {
         request: wire::DeleteCircuitRequest,
     ) -> Result<wire::CircuitChangeResponse, Error> {
         authorize(session, &request)?;
-        let (tenant, name) = (session.tenant.clone(), request.name.clone());
+        let tenant = session.tenant.clone();
+        let name = request.name.clone();
         let command = |circuit_id| Command::DeleteCircuit(wire::DeleteCircuitCommand { tenant, name, circuit_id });
         self.change(session, &request.name, command).await
     }
@@ -233,7 +239,8 @@ impl CircuitApi {
             let published = self.router.metadata.published();
             let Ok(circuit) = published.state.circuit(&session.tenant, name) else { return Vec::new() };
             let sources = self.topic_statuses(session, circuit, |spec| [&spec.from]).await;
-            let (mut late, mut stopped) = (Vec::new(), Vec::new());
+            let mut late = Vec::new();
+            let mut stopped = Vec::new();
             for spec in current(circuit).edges.iter().filter(|spec| is_broker_edge(spec)) {
                 let wanted = circuit.edges.iter().find(|edge| edge.name == spec.name);
                 let (Some(wanted), Some(source)) = (wanted, sources.get(&*spec.from)) else { continue };

@@ -181,7 +181,8 @@ impl ClusterApi {
         request: wire::TransferLeaderRequest,
     ) -> Result<wire::ClusterChangeResponse, Error> {
         authorize(session, &request)?;
-        let (partition, to) = (request.partition, NodeId(request.to));
+        let partition = request.partition;
+        let to = NodeId(request.to);
         let tenant = if request.tenant.is_empty() { &session.tenant } else { &request.tenant };
         let topic = self.router.current_topic(tenant, &request.topic)?;
         let name = format!("{}/{partition}", topic.config.name);
@@ -292,7 +293,8 @@ fn zone_risks(
         "add nodes in other zones"
     };
     for risk in state.zone_risks(voters) {
-        let (zone, count) = (risk.zone, risk.partition_count);
+        let zone = risk.zone;
+        let count = risk.partition_count;
         if risk.metadata {
             lines.push(format!(
                 "if zone {zone} fails, the metadata loses its quorum; keep fewer than half of the nodes in each zone"

@@ -84,7 +84,8 @@ impl GroupApi {
             .cloned();
         let coordinators: Vec<wire::PartitionPlacement> = coordinators.collect();
         let calls = coordinators.into_iter().map(|coordinator| {
-            let (tenant, topic_id) = (tenant.to_owned(), topic.uuid());
+            let tenant = tenant.to_owned();
+            let topic_id = topic.uuid();
             let request = wire::ListConsumersRequest { group: coordinator.group, tenant, topic_id };
             async move { self.router.call_at_leader::<ListConsumers>(&coordinator, &request).await }
         });
@@ -183,7 +184,8 @@ impl GroupApi {
     ) -> Result<u32, Error> {
         let calls = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
-            let (name, force) = (request.group.clone(), request.force);
+            let name = request.group.clone();
+            let force = request.force;
             let request = wire::ForgetGroupRequest { group: placement.group, name, force, only_check };
             self.router.call_at_leader::<DeleteGroup>(placement, &request).await
         });
@@ -299,7 +301,8 @@ fn partitions(
     let assigned = shares.iter().filter(|share| !share.owner.is_empty());
     let readable = assigned.map(|share| share.partition + 1).fold(readable, u32::max);
     let status = |partition| {
-        let (share, leader) = (share(partition).cloned().unwrap_or_default(), leader(partition));
+        let share = share(partition).cloned().unwrap_or_default();
+        let leader = leader(partition);
         let mark = leader.filter(|_| readable < count).and_then(|leader| mark_above(&leader.layouts, readable));
         wire::ConsumerPartitionStatus {
             partition,

@@ -49,7 +49,8 @@ impl WorkerConnection {
 /// The operator that an unregistered worker acts as: the version that its token names, if that is exactly one.
 fn named_operator(session: &Session) -> Option<Operator> {
     let named = session.named_versions().next()?;
-    let (operator_type, version) = (named.0.to_owned(), named.1.to_owned());
+    let operator_type = named.0.to_owned();
+    let version = named.1.to_owned();
     let operator = Operator { id: String::new(), version, operator_type, is_approved: true, app: String::new() };
     session.named_versions().all(|other| other == named).then_some(operator)
 }
@@ -76,7 +77,8 @@ impl JobApi {
         request: &mut wire::Work,
     ) -> Result<(Partition, Option<Operator>), Error> {
         self.access.authorize_worker(session, request)?;
-        let (count, count_max) = (request.labels.len(), limits::WORKER_LABEL_COUNT_MAX);
+        let count = request.labels.len();
+        let count_max = limits::WORKER_LABEL_COUNT_MAX;
         if count > count_max {
             return Err(invalid("labels", format_args!("labels has {count} entries, the limit is {count_max}")));
         }

@@ -48,8 +48,9 @@ impl LifecycleApi {
         let metadata = &self.router.metadata;
         metadata.refresh().await;
         metadata.published().state.require_feature(Feature::OperatorLifecycle)?;
-        let (tenant, operator_type, version) =
-            (session.tenant.clone(), request.operator_type.clone(), request.version.clone());
+        let tenant = session.tenant.clone();
+        let operator_type = request.operator_type.clone();
+        let version = request.version.clone();
         let may_withdraw = request.delete || (request.stage.is_some() && request.stage() != wire::Stage::Production);
         let command = wire::ChangeOperatorVersionCommand {
             tenant: tenant.clone(),

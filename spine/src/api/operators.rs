@@ -109,7 +109,8 @@ impl OperatorApi {
 
     /// Checks that the promoted version has live and approved workers, and sets `matches_id`.
     pub(super) fn check_workers(&self, session: &Session, promotion: &mut wire::Promotion) -> Result<(), Error> {
-        let (name, version) = (&promotion.operator_type, &promotion.version);
+        let name = &promotion.operator_type;
+        let version = &promotion.version;
         let is_promoted = |known: &wire::OperatorRegistration| known.is_named(name) && known.version == *version;
         let workers = live_operators(&self.operators, &session.tenant, is_promoted);
         if workers.is_empty() {

@@ -69,7 +69,8 @@ impl QueueApi {
         request: wire::ListDeadLettersRequest,
     ) -> Result<wire::ListDeadLettersResponse, Error> {
         authorize(session, &request)?;
-        let (tenant, jobs) = (&session.tenant, &request.topic);
+        let tenant = &session.tenant;
+        let jobs = &request.topic;
         self.jobs_topic(tenant, jobs)?;
         let topic = self.router.current_topic(tenant, &dead_topic(jobs))?;
         let topic = &topic;

@@ -26,7 +26,8 @@ fn may_be_job_output(session: &Session, topic: &wire::TopicConfig) -> bool {
 
 /// Refuses a batch from a client that does not use the topic's partitioner, if that could split a key over partitions.
 fn check_other_partitioner(topic: &wire::TopicConfig, key_partition_count: u32, batch: &Batch) -> Result<(), Error> {
-    let (mut has_keys, is_queue) = (false, topic.class == TopicClass::Jobs.name());
+    let mut has_keys = false;
+    let is_queue = topic.class == TopicClass::Jobs.name();
     if key_partition_count > 1 {
         let read = records::<DecodeError>(batch, |_, record| {
             has_keys |= !record.key.is_empty() || (is_queue && record.header(JOB_ID_HEADER).is_some());
@@ -49,7 +50,8 @@ fn check_other_partitioner(topic: &wire::TopicConfig, key_partition_count: u32, 
 /// Refuses a Kafka record that could not replace or delete the value that a native client has written to a compacted
 /// topic. With murmur2, Kafka's rules apply: Streams chooses the partitions of its changelogs itself.
 fn check_key_partitions(topic: &wire::TopicConfig, partition: u32, batch: &Batch) -> Result<(), Error> {
-    let (mut is_misplaced, partitioner) = (false, topic.partitioner());
+    let mut is_misplaced = false;
+    let partitioner = topic.partitioner();
     if topic.compaction.is_some() && topic.partitions > 1 && partitioner == wire::Partitioner::Xxh3 {
         let read = records::<DecodeError>(batch, |_, record| {
             is_misplaced |= record.has_key() && partitioner.partition_of(record.key, topic.partitions) != partition;

@@ -222,7 +222,9 @@ impl ReplayApi {
         let state = without_samples(published.state.replay(&session.tenant, name)?);
         let spec = replay_spec(&state);
         authorize(session, &Need::AnyOfTopic(&spec.source))?;
-        let (mut progress, mut workers, mut worker_count) = (Vec::new(), BTreeSet::new(), None);
+        let mut progress = Vec::new();
+        let mut workers = BTreeSet::new();
+        let mut worker_count = None;
         if !has_ended(&state)
             && !spec.is_pipeline()
             && let Ok(topic) = self.router.current_topic(&session.tenant, &spec.source)
@@ -281,10 +283,13 @@ impl ReplayApi {
     }
 
     async fn delete_outdated_replays(&self, tenant: &str) -> Result<(), Error> {
-        let (published, time_ms) = (self.router.metadata.published(), self.health.now_ms());
+        let published = self.router.metadata.published();
+        let time_ms = self.health.now_ms();
         let outdated: Vec<_> = published.state.outdated_replays(tenant, time_ms).cloned().collect();
         for replay in outdated {
-            let (tenant, name, number) = (tenant.to_owned(), replay_spec(&replay).name.clone(), replay.number);
+            let tenant = tenant.to_owned();
+            let name = replay_spec(&replay).name.clone();
+            let number = replay.number;
             let change = wire::ReplayChange::Delete.into();
             let command = wire::ChangeReplayCommand { tenant, name, number, change, time_ms };
             match self.router.metadata.submit(Command::ChangeReplay(command)).await {
@@ -304,7 +309,8 @@ impl ReplayApi {
             let text: String = text.chars().take(NAME_PART_LENGTH_MAX).map(allowed).collect();
             text.trim_matches('.').replace("..", "--")
         };
-        let (operator, version) = (part(&spec.operator_type), part(&spec.version.replace('_', "-")));
+        let operator = part(&spec.operator_type);
+        let version = part(&spec.version.replace('_', "-"));
         let names = (1..).map(|number| format!("{operator}-{version}-{number}"));
         let mut free = names.skip_while(|name| published.state.replay(&spec.tenant, name).is_ok());
         free.next().unwrap_or_default()

@@ -46,7 +46,8 @@ impl ScheduleApi {
         let wire::ChangeSchedule { name, change } = request;
         check_tenant("name", &name)?;
         self.router.require_started()?;
-        let (metadata, time_ms) = (&self.router.metadata, self.health.now_ms());
+        let metadata = &self.router.metadata;
+        let time_ms = self.health.now_ms();
         metadata.refresh().await;
         // An older node would stop at the command, even if it is rejected.
         metadata.published().state.require_feature(Feature::Schedules)?;
@@ -66,7 +67,8 @@ impl ScheduleApi {
             Change::Paused(paused) => schedule_command::Change::Paused(paused),
             Change::Delete(_) => schedule_command::Change::Delete(true),
         };
-        let (tenant, topic) = (session.tenant.clone(), topic.unwrap_or_default());
+        let tenant = session.tenant.clone();
+        let topic = topic.unwrap_or_default();
         let command = wire::ScheduleCommand { tenant, name: name.clone(), time_ms, topic, change: Some(change) };
         metadata.submit(Command::Schedule(command)).await?;
         self.router.propagate_metadata().await;

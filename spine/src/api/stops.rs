@@ -256,7 +256,8 @@ impl StopApi {
         let wait = Duration::from_millis(request.wait_ms.min(limits::POLL_WAIT_MS_MAX).into());
         let _is_unchanged = timeout(wait, self.stops.wait_until(has_changed)).await;
         // In this order, so that a replaced stop is never reported without its replacement.
-        let (mut lifted, stop) = (lifted(), current());
+        let mut lifted = lifted();
+        let stop = current();
         if stop.is_none() && !lifted.is_empty() {
             // The others could not be adopted, for example after a change of the cluster secret. Any resume lifts them.
             lifted = latches().map(|latch| latch.id).collect();

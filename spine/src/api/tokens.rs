@@ -35,7 +35,8 @@ impl TokenApi {
     pub(crate) async fn revoke(&self, session: &Session, request: wire::RevokeTokensRequest) -> Result<Revoked, Error> {
         authorize(session, &request)?;
         self.router.metadata.require_bootstrapped().await?;
-        let (now_ms, now) = (self.health.now_ms(), self.health.now_seconds());
+        let now_ms = self.health.now_ms();
+        let now = self.health.now_seconds();
         let longest = now + REVOCATION_SECONDS_MAX;
         let revocation = wire::Revocation {
             tenant: tenant_of(session, request.tenant)?,

@@ -89,7 +89,8 @@ impl TopicApi {
         request: wire::DeleteTopicRequest,
     ) -> Result<wire::DeleteTopicResponse, Error> {
         authorize(session, &request)?;
-        let (tenant, name) = (session.tenant.clone(), request.topic);
+        let tenant = session.tenant.clone();
+        let name = request.topic;
         self.router.metadata.refresh().await;
         self.check_unused_by_replays(&tenant, &name)?;
         self.check_unused_artifacts(&tenant, &name).await?;
@@ -274,7 +275,8 @@ impl TopicApi {
         request: wire::ConfigureQueue,
     ) -> Result<wire::TopicDescription, Error> {
         authorize(session, &request)?;
-        let (tenant, name) = (session.tenant.clone(), request.topic);
+        let tenant = session.tenant.clone();
+        let name = request.topic;
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         // An older node would ignore the change.
@@ -413,7 +415,8 @@ impl TopicApi {
     /// Any error from the metadata group; UNKNOWN_OUTCOME if the topic was created but is not visible on this node.
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
-        let (tenant, name) = (config.tenant.clone(), config.name.clone());
+        let tenant = config.tenant.clone();
+        let name = config.name.clone();
         self.router.metadata.require_bootstrapped().await?;
         // An older node would ignore these settings, and so apply the command differently.
         let features = [

@@ -133,7 +133,8 @@ fn check_placements(state: &MetadataState) {
 /// No command raises a use above its quota.
 fn check_quotas(before: &MetadataState, after: &MetadataState) {
     for quota in before.quotas() {
-        let (old, new) = (before.counted_usage(&quota.tenant), after.counted_usage(&quota.tenant));
+        let old = before.counted_usage(&quota.tenant);
+        let new = after.counted_usage(&quota.tenant);
         for kind in QuotaKind::ALL {
             assert!(
                 kind.used(&new) <= kind.used(&old).max(kind.limit(quota).unwrap_or(u64::MAX)),
@@ -145,7 +146,8 @@ fn check_quotas(before: &MetadataState, after: &MetadataState) {
 
 #[test]
 fn random_commands_leave_metadata_replicas_equal() {
-    let (mut accepted_kinds, mut exceeded_quotas) = (HashSet::new(), HashSet::new());
+    let mut accepted_kinds = HashSet::new();
+    let mut exceeded_quotas = HashSet::new();
     let is_default_run = std::env::var_os("STATE_CASES").is_none();
     for_each_seed(400, |seed| {
         // Some kinds rarely take effect, and any new field changes the seeds in which they do.
@@ -153,7 +155,8 @@ fn random_commands_leave_metadata_replicas_equal() {
             return;
         }
         let mut random = Random::new(seed);
-        let (mut steady, mut restarting) = (MetadataState::default(), MetadataState::default());
+        let mut steady = MetadataState::default();
+        let mut restarting = MetadataState::default();
         for step in 0..COMMAND_COUNT {
             let command = next_command(&steady, &mut random, step);
             let before = steady.clone();

@@ -67,7 +67,8 @@ fn hint(random: &mut Random, end: u64, message: &str, field: &str) -> Option<Val
 fn keep_grants_of_waiting_jobs(record: &mut wire::ControlRecord, state: &PartitionState, end: u64) {
     let mut seen_groups = HashSet::new();
     for wire::QueueCommand { group, command } in &mut record.queue {
-        let (queue, jobs) = (state.queue(group), state.jobs());
+        let queue = state.queue(group);
+        let jobs = state.jobs();
         let end = if seen_groups.insert(group.clone()) { end } else { 0 };
         let waits = |offset: u64| {
             let row = jobs.by_priority().iter().find(|(_, row)| row.contains(offset));
@@ -158,7 +159,8 @@ impl Case {
         let is_derived = source.is_some_and(|source| source.edge_id > 0);
         let admitted = {
             let shared = &mut *self.leader.lock();
-            let (state, in_flight) = (&shared.state, &mut shared.in_flight);
+            let state = &shared.state;
+            let in_flight = &mut shared.in_flight;
             match &stamps {
                 Some(stamps) if is_derived => in_flight.admit_derived(state, &header, stamps, before, self.now_ms),
                 stamps => in_flight.admit(state, &header, stamps.as_ref(), self.now_ms),
@@ -190,8 +192,10 @@ impl Case {
     /// Records an upload that continues the archive, which random extents would hardly ever do.
     fn upload_next(&mut self) {
         let Some(index) = self.leader.lock().state.archived().map(|archived| archived.index.clone()) else { return };
-        let (first_index, first_offset) = (index.next_index, index.next_offset);
-        let (last_index, next_offset) = (first_index + self.random.below(3), first_offset + self.random.below(3));
+        let first_index = index.next_index;
+        let first_offset = index.next_offset;
+        let last_index = first_index + self.random.below(3);
+        let next_offset = first_offset + self.random.below(3);
         let extent = wire::Extent { first_index, last_index, first_offset, next_offset, ..self.message("Extent") };
         let command = Some(ArchiveCommand::Append(wire::ExtentPage { extents: vec![extent] }));
         let archive = Some(wire::ArchiveCommand { command });

@@ -103,7 +103,8 @@ impl Random {
     }
 
     fn encoded(&mut self, name: &str, hints: Hints<'_>) -> Vec<u8> {
-        let (fields, mut out) = (&MESSAGES[name], Vec::new());
+        let fields = &MESSAGES[name];
+        let mut out = Vec::new();
         let is_choice = |field: &&Field| field.oneof_index.is_some() && !field.is_optional;
         let choices: Vec<_> = fields.iter().filter(is_choice).collect();
         if !choices.is_empty() {

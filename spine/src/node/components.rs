@@ -146,7 +146,8 @@ impl Components {
             }),
             balancer: Arc::new(Balancer { router: router.clone(), health: health.clone() }),
         });
-        let (providers, client_metrics) = (extensions.providers, Arc::default());
+        let providers = extensions.providers;
+        let client_metrics = Arc::default();
         Self {
             tracer: Arc::new(Tracer::new(config)),
             resources,
@@ -229,7 +230,8 @@ impl Components {
         };
         let tracker = OperatorTracker { router: router.clone(), operators: operators.clone(), health: health.clone() };
         let verdict_log = {
-            let (policies, router) = (policies.clone(), router.clone());
+            let policies = policies.clone();
+            let router = router.clone();
             async move { policies.verdicts.run(&router).await }
         };
         let supervisor = host.supervisor();

@@ -91,7 +91,8 @@ pub(crate) async fn serve(port: Arc<ClientPort>, listener: TcpListener, certific
 // Returns why the session ended, for logging only.
 async fn run(port: Arc<ClientPort>, accepted: Accepted) -> &'static str {
     let Accepted { mut permit, slot, client, deadline, reader, writer: mut write_half } = accepted;
-    let (port, budget) = (&port, &port.budget);
+    let port = &port;
+    let budget = &port.budget;
     let mut reader = FrameReader::new(reader, budget.clone());
     let authenticated = handshake_step(deadline, &permit, handshake(port, &mut reader)).await;
     let (session, hello, version) = match authenticated {
@@ -130,7 +131,9 @@ async fn run(port: Arc<ClientPort>, accepted: Accepted) -> &'static str {
     requests.set_origin(Origin { client: Some(client), shield: None });
     let attached = is_shield.then(|| {
         reader.share();
-        let (port, budget, responses) = (port.clone(), budget.clone(), responses.clone());
+        let port = port.clone();
+        let budget = budget.clone();
+        let responses = responses.clone();
         Attached::new(Connection {
             port,
             budget,

@@ -70,7 +70,8 @@ pub(crate) struct Listener {
 
 impl Listener {
     pub(crate) fn bind(config: &Kafka) -> Result<Self, ConfigError> {
-        let (wanted, anonymous_token) = (config.address()?, config.anonymous_token()?);
+        let wanted = config.address()?;
+        let anonymous_token = config.anonymous_token()?;
         let bound = std::net::TcpListener::bind(wanted).and_then(|socket| {
             socket.set_nonblocking(true)?;
             let address = socket.local_addr()?;

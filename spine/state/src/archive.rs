@@ -38,7 +38,8 @@ impl Archived {
             next_offset: log_start.map_or(0, |start| start.offset),
             local_start: log_start,
         };
-        let (changed_index, pending_since_ms) = (entry.index.0, entry.time_ms);
+        let changed_index = entry.index.0;
+        let pending_since_ms = entry.time_ms;
         Self { index: Arc::new(index), changed_index, pending_size: begin.size, pending_since_ms }
     }
 

@@ -112,7 +112,8 @@ impl Compacted {
                     self.pending.clear();
                 }
                 if number == self.pending.len() as u64 {
-                    let (index, size) = (entry.index.0, entry.batch_size() as u64);
+                    let index = entry.index.0;
+                    let size = entry.batch_size() as u64;
                     self.pending.push(BasePartRef { index, size, next_offset, last_time_ms, record_count });
                 }
             }
@@ -125,7 +126,8 @@ impl Compacted {
     fn install(&mut self, install: InstallBase, entry: &Header, floor: u64) {
         let InstallBase { previous_index, part_count, cut, cut_time_ms, start, started_ms, tombstones_start, horizons } =
             install;
-        let (view, mut parts) = (&mut self.view, std::mem::take(&mut self.pending));
+        let view = &mut self.view;
+        let mut parts = std::mem::take(&mut self.pending);
         if part_count == 0 {
             // They are left from an interrupted pass.
             parts.clear();

@@ -270,7 +270,8 @@ impl ConsumerGroup {
         let mut by_count: Vec<(MemberId, Vec<u32>)> = has.into_iter().collect();
         // The members with the most partitions keep the remainder.
         by_count.sort_by_key(|(_, partitions)| std::cmp::Reverse(partitions.len()));
-        let (least, odd) = (count as usize / by_count.len(), count as usize % by_count.len());
+        let least = count as usize / by_count.len();
+        let odd = count as usize % by_count.len();
         let quota = |rank: usize| least + usize::from(rank < odd);
         for (rank, (id, partitions)) in by_count.iter_mut().enumerate() {
             // Move first the partitions that the member is not reading yet.
@@ -332,7 +333,8 @@ impl ConsumerGroup {
         });
         let shares = state.shares.into_iter().map(|share| {
             let wire::ConsumerShareState { partition, epoch, sequence, ends, .. } = share;
-            let (owner, successor) = (maybe(&share.owner)?, maybe(&share.heir)?);
+            let owner = maybe(&share.owner)?;
+            let successor = maybe(&share.heir)?;
             let position = share.position.as_ref().map(own_position);
             Ok((partition, Assignment { owner, epoch, sequence, ends, successor, position }))
         });
@@ -585,7 +587,8 @@ mod tests {
         for seed in 0..300 {
             let mut random = StdRng::seed_from_u64(seed);
             let mut group = ConsumerGroup::default();
-            let (mut count, mut next_member) = (random.random_range(1..40), 0);
+            let mut count = random.random_range(1..40);
+            let mut next_member = 0;
             for step in 0..40 {
                 let what = format!("seed {seed}, step {step}");
                 let members: Vec<MemberId> = group.members.keys().copied().collect();
@@ -624,7 +627,8 @@ mod tests {
                 // Each member can keep at most its quota. Those with the most partitions get the larger quotas.
                 let mut kept = sizes(&|id| before.iter().filter(|owner| **owner == Some(id)).count());
                 kept.sort_unstable_by(|one, other| other.cmp(one));
-                let (least, odd) = (count as usize / kept.len(), count as usize % kept.len());
+                let least = count as usize / kept.len();
+                let odd = count as usize % kept.len();
                 let could_keep: usize =
                     kept.iter().enumerate().map(|(rank, has)| (*has).min(least + usize::from(rank < odd))).sum();
                 let stayed = before.iter().zip(&after).filter(|(before, after)| **before == Some(**after)).count();

@@ -290,8 +290,11 @@ mod tests {
     /// which was written. The retry of the second was then mistaken for a duplicate.
     #[test]
     fn a_rolled_back_batch_does_not_count_as_a_predecessor() {
-        let (derived, mut flight) = (Derived::default(), DerivedInFlight::default());
-        let (first, second, third) = (stamps(3, &[4]), stamps(3, &[5, 6]), stamps(3, &[9]));
+        let derived = Derived::default();
+        let mut flight = DerivedInFlight::default();
+        let first = stamps(3, &[4]);
+        let second = stamps(3, &[5, 6]);
+        let third = stamps(3, &[9]);
         let origin = Origin::of(&first).unwrap();
         flight.admit(origin, &first);
         let before = flight.admit(origin, &second);
@@ -303,8 +306,10 @@ mod tests {
 
     #[test]
     fn in_flight_outputs_are_reported_as_known_only_once_applied() {
-        let (mut derived, mut flight) = (Derived::default(), DerivedInFlight::default());
-        let (first, second) = (stamps(3, &[4, 5]), stamps(3, &[8]));
+        let mut derived = Derived::default();
+        let mut flight = DerivedInFlight::default();
+        let first = stamps(3, &[4, 5]);
+        let second = stamps(3, &[8]);
         let origin = Origin::of(&first).unwrap();
         assert_eq!(derived.check(&first, from_cursor(2), &flight), SequenceCheck::Next);
         flight.admit(origin, &first);

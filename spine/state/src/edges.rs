@@ -229,7 +229,9 @@ impl Edges {
             None => {
                 let cursor = if apply.earliest { log_start } else { end };
                 let cursor = apply.start.map_or(cursor, |start| start.max(log_start).min(end));
-                let (boundaries, losses, resumes) = (vec![boundary(cursor)], apply.losses, apply.resumes);
+                let boundaries = vec![boundary(cursor)];
+                let losses = apply.losses;
+                let resumes = apply.resumes;
                 let target_layouts = Vec::new();
                 let fenced_from = is_fence_closed(edge_fence(definition)).then_some(cursor);
                 // Nothing held the source's retention between the check of a restored edge and this entry.

@@ -279,7 +279,8 @@ fn state_of_format_4() -> PartitionState {
         batch.set_stamps(encode_job_stamps(jobs.into_iter().map(|job| (job != JobStamp::default()).then_some(job))));
         batch
     };
-    let (plain, due) = (JobStamp::default(), |due_ms| JobStamp { due_ms, ..Default::default() });
+    let plain = JobStamp::default();
+    let due = |due_ms| JobStamp { due_ms, ..Default::default() };
     let with_id = || JobStamp { id: job_id_stamp("order-17").to_vec().into(), ..Default::default() };
     let moved = |first, offset, due_ms, now_ms| JobStamp {
         due_ms: now_ms,
@@ -426,7 +427,8 @@ fn state_of_format_8() -> PartitionState {
         control(ControlRecord { rig: rig.collect(), ..Default::default() })
     };
     let acquire = |group: &str, offset| {
-        let (group, worker) = (group.into(), "w-1".into());
+        let group = group.into();
+        let worker = "w-1".into();
         OfRig::Acquire(RigHolder { group, offset, attempt: 1, worker, lease_ms: 30_000, ..Default::default() })
     };
     let cost = |microjoules| Some(Cost { runs: 1, microjoules, microseconds: 500 });
@@ -458,7 +460,8 @@ fn format_8_checkpoint_matches_its_fixture() {
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 8));
-    let (rig, status) = (state.rig(), state.rig().status());
+    let rig = state.rig();
+    let status = state.rig().status();
     assert_eq!(rig.holder().map(|holder| (holder.offset, holder.firing, holder.marked_by)), Some((2, true, 1)));
     assert_eq!(status.spent, Some(Cost { runs: 4, microjoules: 280, microseconds: 2_000 }));
     assert_eq!((status.budget.unwrap().runs, status.unreported, status.reset), (Some(10), 1, 77));
@@ -498,7 +501,8 @@ fn format_10_checkpoint_matches_its_fixture() {
     let stamps = arqon_proto::encode_job_stamps([fired(), fired(), routed, join].map(Some));
     let Command::Grant(out_of_order) = grant([(2, 1)]) else { unreachable!() };
     let progress = Some(Progress { done: 3, total: 10, message: "epoch 3".into() });
-    let (group, log) = ("g".into(), "loss 0.4\n".into());
+    let group = "g".into();
+    let log = "loss 0.4\n".into();
     let report = JobReport { group, offset: 2, first: 2, delivery: 1, log, log_end: 9, progress, ..Default::default() };
     let skipped_firings = vec![ScheduleSkip { firing: Some(firing(6_000)), reason: "overlap".into() }];
     let jobs = Some(JobsCommand { reports: vec![report.clone()], skipped_firings, ..Default::default() });
@@ -513,7 +517,8 @@ fn format_10_checkpoint_matches_its_fixture() {
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 10));
-    let (jobs, queue) = (state.jobs(), state.queue("g").unwrap());
+    let jobs = state.jobs();
+    let queue = state.queue("g").unwrap();
     assert_eq!((queue.next(), queue.any_order_end(), queue.is_leased(2, 1)), (0, 3, true));
     assert_eq!(queue.report(2), Some(&JobReport { log: String::new(), ..report }));
     assert_eq!((&*jobs.lanes().needs_of(2), jobs.joins().min()), ("big,gpu", Some(3)));

@@ -174,7 +174,8 @@ impl InFlight {
     }
 
     fn take(&mut self, state: &PartitionState, header: &Header, stamps: Option<&Stamps>, now_ms: u64) -> Admission {
-        let (mut before, mut derived_before) = (None, 0);
+        let mut before = None;
+        let mut derived_before = 0;
         if header.has_producer() {
             before = self.producers.get(&header.producer_id).cloned();
             let next_sequence = header.base_sequence + u64::from(header.record_count);

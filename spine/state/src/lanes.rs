@@ -161,7 +161,8 @@ impl Lanes {
     pub(crate) fn decode(states: Vec<LaneState>) -> Result<Self, DecodeError> {
         let mut lanes = Self::default();
         for LaneState { needs, priority, share, offsets } in states {
-            let (needs, offsets) = (Arc::<str>::from(needs), to_offsets(&offsets, "jobs of a lane")?);
+            let needs = Arc::<str>::from(needs);
+            let offsets = to_offsets(&offsets, "jobs of a lane")?;
             if !needs.is_empty() {
                 *lanes.routes.entry(needs.clone()).or_default() |= &offsets;
             }

@@ -223,7 +223,8 @@ impl ProducerTable {
     pub fn insert(&mut self, id: ProducerId, scope: Scope) {
         let at = u32::try_from(self.scopes.len()).expect("the producer limit is far below 2^32");
         self.scopes.push(Scope { id, ..scope });
-        let (hasher, scopes) = (&self.hasher, &self.scopes);
+        let hasher = &self.hasher;
+        let scopes = &self.scopes;
         let hash_of = |at: &u32| hasher.hash_one(scopes[*at as usize].id);
         self.table.insert_unique(hash_of(&at), at, hash_of);
         self.link(at);
@@ -307,7 +308,8 @@ mod tests {
     proptest! {
         #[test]
         fn scopes_come_in_the_order_of_use(steps in prop::collection::vec((0u8..12, prop::bool::weighted(0.3)), 0..200)) {
-            let (mut scopes, mut model) = (ProducerTable::default(), VecDeque::new());
+            let mut scopes = ProducerTable::default();
+            let mut model = VecDeque::new();
             for (number, removes) in steps {
                 if removes {
                     scopes.remove_oldest();

@@ -123,7 +123,8 @@ impl Producers {
     /// On a sequence or an epoch that the leader had to refuse.
     pub(crate) fn record(&mut self, header: &Header) {
         let batch = StoredBatch::from(header);
-        let (first, epoch) = (header.base_sequence, header.producer_epoch);
+        let first = header.base_sequence;
+        let epoch = header.producer_epoch;
         // A scope may have been forgotten between the leader's check and now, or the leader has resumed a forgotten
         // producer. These are the only ways to a gap, and it starts a new scope here.
         let Some(scope) = self.scopes.touch(&header.producer_id) else {

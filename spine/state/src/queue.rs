@@ -300,7 +300,8 @@ impl Queue {
         if range.attempt > 1 {
             return (range.first..end).for_each(|offset| self.redeliver(offset, &lease, lost));
         }
-        let (mut at, mut rejected) = (range.first, Vec::new());
+        let mut at = range.first;
+        let mut rejected = Vec::new();
         while at < end {
             let special = self.first_prioritized_or_held(at, end, priorities);
             rejected.extend(self.grant_default_priority(at, special.map_or(end, |(offset, _)| offset), priorities));
@@ -477,7 +478,8 @@ impl Queue {
     fn end(&mut self, range: &OffsetRange, end: &Arc<JobEnd>, hold_ms: u32, lost: &mut Vec<OffsetRange>) {
         let mut others = Vec::new();
         for (first, to, Lease { history, owner, .. }) in self.end_leases(range, &mut others) {
-            let (end, operator) = (Some(end.clone()), owner.operator.clone());
+            let end = Some(end.clone());
+            let operator = owner.operator.clone();
             let pending = Pending { attempt: range.attempt, delay_ms: 0, history, end, hold_ms, operator };
             self.pending.extend((first..to).map(|offset| (offset, pending.clone())));
         }
@@ -804,7 +806,9 @@ fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Res
         check_outstanding(&queue, pending.offset)?;
         let history = History::new(pending.unstarted, pending.crashes, pending.reasons);
         let end = pending.end.map(Arc::new);
-        let (attempt, delay_ms, hold_ms) = (pending.attempt, pending.delay_ms, pending.hold_ms);
+        let attempt = pending.attempt;
+        let delay_ms = pending.delay_ms;
+        let hold_ms = pending.hold_ms;
         let operator = pending.operator.into();
         queue.pending.insert(pending.offset, Pending { attempt, delay_ms, history, end, hold_ms, operator });
     }

@@ -235,9 +235,12 @@ mod tests {
     fn ranges_match_a_map_of_single_offsets() {
         let mut random = StdRng::seed_from_u64(1);
         for base in [0, u64::MAX - 400] {
-            let (mut ranges, mut map, mut reported) = (Ranges::default(), BTreeMap::new(), BTreeSet::new());
+            let mut ranges = Ranges::default();
+            let mut map = BTreeMap::new();
+            let mut reported = BTreeSet::new();
             for _ in 0..20_000 {
-                let (first, value) = (base + random.random_range(0..=400), random.random_range(0..3));
+                let first = base + random.random_range(0..=400);
+                let value = random.random_range(0..3);
                 let count_max = if random.random_ratio(1, 20) { 200 } else { 6 };
                 let end = first.saturating_add(random.random_range(0..count_max));
                 let inside: Vec<(u64, i32)> = map.range(first..end).map(|(at, value)| (*at, *value)).collect();
@@ -265,7 +268,8 @@ mod tests {
 
     #[test]
     fn equality_does_not_depend_on_insertion_order() {
-        let (mut one, mut two) = (Ranges::default(), Ranges::default());
+        let mut one = Ranges::default();
+        let mut two = Ranges::default();
         one.insert(3, 6, &'a');
         one.insert(6, 70, &'b');
         two.insert(6, 70, &'b');

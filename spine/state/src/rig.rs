@@ -42,7 +42,8 @@ fn scope(group: &str) -> &str {
 }
 
 fn combine(one: Option<Cost>, other: Option<Cost>, with: fn(u64, u64) -> u64) -> Option<Cost> {
-    let (one, other) = (one.unwrap_or_default(), other.unwrap_or_default());
+    let one = one.unwrap_or_default();
+    let other = other.unwrap_or_default();
     Some(Cost {
         runs: with(one.runs, other.runs),
         microjoules: with(one.microjoules, other.microjoules),
@@ -163,7 +164,8 @@ impl Rig {
     }
 
     fn change_budget(&mut self, change: wire::BudgetChange) {
-        let (new, old) = (change.limits.unwrap_or_default(), self.status.budget.unwrap_or_default());
+        let new = change.limits.unwrap_or_default();
+        let old = self.status.budget.unwrap_or_default();
         let limit = |new: Option<u64>, old| new.or(old).filter(|limit| *limit < u64::MAX);
         self.status.budget = Some(wire::Budget {
             runs: limit(new.runs, old.runs),

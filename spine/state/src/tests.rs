@@ -346,7 +346,8 @@ enum Step {
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
-    let (offset, attempt) = (0u64..30, 1u32..4);
+    let offset = 0u64..30;
+    let attempt = 1u32..4;
     prop_oneof![
         3 => (1u64..5).prop_map(Step::GrantNew),
         3 => any::<prop::sample::Index>().prop_map(Step::GrantAgain),
@@ -455,7 +456,8 @@ proptest! {
         let mut other = PartitionState::default();
         let mut model = BTreeMap::new();
         let mut sequences = BTreeMap::new();
-        let (mut floor, mut offset) = (0, 0);
+        let mut floor = 0;
+        let mut offset = 0;
         for step in &steps {
             match step {
                 Step::Restart => other = restored(&other),

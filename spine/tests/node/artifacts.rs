@@ -32,7 +32,8 @@ fn content(size: usize) -> Vec<u8> {
 }
 
 async fn get(client: &Client, artifact: &Artifact) -> Result<Vec<u8>, arqon_sdk::Error> {
-    let (mut reader, mut out) = (client.artifact_reader(artifact).await?, Vec::new());
+    let mut reader = client.artifact_reader(artifact).await?;
+    let mut out = Vec::new();
     while let Some(bytes) = reader.next().await? {
         out.extend_from_slice(&bytes);
     }
@@ -92,7 +93,8 @@ async fn uploads_are_deduplicated_and_bad_artifact_references_are_reported() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster).await;
     let folder = tempfile::tempdir().unwrap();
-    let (source, target) = (folder.path().join("source"), folder.path().join("target"));
+    let source = folder.path().join("source");
+    let target = folder.path().join("target");
     let content = content(3 << 20);
     std::fs::write(&source, &content).unwrap();
     // An unrelated topic already has the default name, and is left alone.
@@ -152,7 +154,8 @@ async fn an_artifact_is_kept_for_as_long_as_its_job() {
     let jobs = early.producer(JOBS, ProducerOptions::default()).await.unwrap();
     jobs.publish(NewEvent::new("x").artifact(&artifacts[0])).await.unwrap();
     cluster.stop(0).await;
-    let (config, clock) = (cluster.configs[0].clone(), cluster.clocks[0].clone());
+    let config = cluster.configs[0].clone();
+    let clock = cluster.clocks[0].clone();
     clock.set_ahead_ms(10 * DAY.as_millis() as i64);
     let listeners = Listeners::bind(&cluster.addresses[0]).unwrap();
     cluster.nodes[0] = Some(Node::start_with_clock(config, listeners, clock).await.unwrap());

@@ -10,7 +10,8 @@ use arqon_test_cluster::{Cluster, authorized, until};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_ends_when_its_caller_gives_up() {
     let mut cluster = Cluster::start(3).await;
-    let (name, admin) = ("a.jobs".to_owned(), cluster.admin());
+    let name = "a.jobs".to_owned();
+    let admin = cluster.admin();
     let config =
         wire::TopicConfig { name: name.clone(), replication: 1, retention_ms: 3_600_000, ..Default::default() };
     let create = wire::CreateTopicRequest { config: Some(config) };

@@ -22,7 +22,8 @@ async fn presents(cluster: &Cluster, index: usize, ca: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn renewed_certificates_are_reloaded_and_invalid_ones_are_ignored() {
     let old = Certificates::generate();
-    let (new, ended) = (old.replacement(), old.ended());
+    let new = old.replacement();
+    let ended = old.ended();
     let mut cluster = Cluster::start_with(3, Some(&old)).await;
     let files = cluster.configs[0].tls.clone().unwrap();
     std::fs::write(&files.ca_file, format!("{}{}{}", old.ca, new.ca, ended.ca)).unwrap();

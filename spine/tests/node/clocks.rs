@@ -56,7 +56,9 @@ async fn a_node_with_a_skewed_clock_campaigns_if_no_other_can_win() {
     let write = async |cluster: &Cluster, node| {
         cluster.connect(node, &cluster.admin()).await.produce("events", 0, batch(&["x"])).await
     };
-    let (wrong, behind, lost) = (0, 1, 2);
+    let wrong = 0;
+    let behind = 1;
+    let lost = 2;
     cluster.clocks[wrong].set_ahead_ms(60_000);
     until("the skew is detected", async || cluster.metric(wrong, "arqon_clock_off").await == 1).await;
     cluster.stop(behind).await;

@@ -22,7 +22,8 @@ async fn client(cluster: &Cluster) -> Client {
 }
 
 fn options() -> GroupOptions {
-    let (session, commit_interval) = (Duration::from_secs(3), Some(Duration::from_millis(200)));
+    let session = Duration::from_secs(3);
+    let commit_interval = Some(Duration::from_millis(200));
     GroupOptions { session, commit_interval, ..Default::default() }
 }
 
@@ -116,7 +117,8 @@ async fn no_event_is_lost_when_a_consumer_is_killed_and_another_one_joins() {
     let seen = Seen::default();
     let publisher = client(&cluster).await;
     publish(&publisher, 0..200).await;
-    let (first, second) = (start(&cluster, &seen).await, start(&cluster, &seen).await);
+    let first = start(&cluster, &seen).await;
+    let second = start(&cluster, &seen).await;
     // Shutting down its runtime kills the consumer abruptly, without leaving the group.
     let killed = Runtime::new().unwrap();
     let (_end, ended) = tokio::sync::oneshot::channel();
@@ -277,7 +279,8 @@ async fn added_partitions_wait_until_the_group_has_committed_the_earlier_events(
     cluster.create(0, TOPIC, 2).await.unwrap();
     publish(&client(&cluster).await, 0..20).await;
     let grow = async |count| {
-        let (partitions, keep_key_order) = (Some(count), Some(true));
+        let partitions = Some(count);
+        let keep_key_order = Some(true);
         let request = wire::AlterTopicRequest { topic: TOPIC.into(), partitions, keep_key_order, ..Default::default() };
         cluster.control(0).await.alter_topic(authorized(request, &cluster.admin())).await
     };

@@ -88,7 +88,8 @@ fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
         if name == "lock" || name == "pool" {
             continue;
         }
@@ -135,7 +136,9 @@ async fn write(folder: &Path) {
         Some(Node::start_with_store(config, listeners, Clock::default(), store, Default::default()).await.unwrap());
     cluster.wait_ready().await;
     let mut client = create_topics(&cluster).await;
-    let (mut written, mut leased, mut acked) = (0, 0, 0);
+    let mut written = 0;
+    let mut leased = 0;
+    let mut acked = 0;
     for (write_to, lease_to, ack_to) in
         [(ACKED_FIRST, ACKED_FIRST, ACKED_FIRST), (TRIM_BEFORE, TRIM_BEFORE, TRIM_BEFORE), (COUNT, LEASED, ACKED)]
     {

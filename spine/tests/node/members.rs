@@ -29,7 +29,8 @@ struct Writer {
 
 impl Writer {
     fn start(cluster: &Cluster) -> Self {
-        let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let count = Arc::new(AtomicU64::new(0));
         let addresses: Vec<_> = cluster.addresses.iter().map(|at| at.client).collect();
         let token = cluster.admin();
         let task = tokio::spawn(write(addresses, token, stop.clone(), count.clone()));
@@ -56,7 +57,9 @@ async fn write(
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
 ) -> Duration {
-    let (mut client, mut pause, mut last) = (None, Duration::ZERO, Instant::now());
+    let mut client = None;
+    let mut pause = Duration::ZERO;
+    let mut last = Instant::now();
     while !stop.load(Ordering::Relaxed) {
         let sequence = count.load(Ordering::Relaxed);
         let Some(open) = &mut client else {
@@ -422,7 +425,8 @@ async fn replicas_lost_during_a_drain_do_not_vote_again() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
     // The drain waits for the fourth node. That must not have started, or it would count towards the metadata quorum.
-    let (fourth, (info, _)) = (3, cluster.configure_another());
+    let fourth = 3;
+    let (info, _) = cluster.configure_another();
     let request = authorized(wire::AddNodeRequest { info: Some(info) }, &operator(&cluster));
     cluster.control(0).await.add_node(request).await.unwrap();
     let writer = Writer::start(&cluster);

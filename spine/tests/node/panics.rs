@@ -18,7 +18,8 @@ async fn append_poison(cluster: &Cluster, node: usize) {
     let store = Store::open(&config.data, identity, config.storage.options()).unwrap();
     let (group, replica) = store.logs().unwrap().into_iter().find(|(group, _)| *group == BROKEN_GROUP).unwrap();
     let (log, _) = store.open_log(group, replica).unwrap();
-    let (last, mut poison) = (log.last().unwrap(), Batch::internal(BatchKind::Control, vec![0xff; 3].into()));
+    let last = log.last().unwrap();
+    let mut poison = Batch::internal(BatchKind::Control, vec![0xff; 3].into());
     (poison.header.term, poison.header.index) = (last.term, last.index.next());
     log.append(vec![poison], Box::new(|flushed| flushed.unwrap())).unwrap();
     store.close().await;

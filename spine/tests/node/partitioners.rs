@@ -7,7 +7,8 @@ use arqon_test_cluster::{Cluster, authorized, batch};
 async fn a_client_with_another_partitioner_cannot_write_keys_or_job_ids_to_several_partitions() {
     let cluster = Cluster::start(1).await;
     for (name, partitions) in [("one.jobs", 1), ("two.jobs", 2)] {
-        let (name, partitioner) = (name.into(), wire::Partitioner::Murmur2.into());
+        let name = name.into();
+        let partitioner = wire::Partitioner::Murmur2.into();
         let config = wire::TopicConfig { name, partitions, partitioner, retention_ms: 3_600_000, ..Default::default() };
         let request = authorized(wire::CreateTopicRequest { config: Some(config) }, &cluster.admin());
         cluster.control(0).await.create_topic(request).await.unwrap();

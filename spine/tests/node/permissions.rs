@@ -18,7 +18,8 @@ fn every_operation_has_a_row() {
     let (_, bodies) = include_str!("../../../proto/proto/arqonbus/v1/frame.proto").split_once("oneof body {").unwrap();
     let mut requests = BTreeSet::new();
     for field in bodies.split_once('}').unwrap().0.lines().filter_map(|line| Some(line.split_once(';')?.0.trim())) {
-        let (message, number) = (field.split(' ').next().unwrap(), field.rsplit(' ').next().unwrap());
+        let message = field.split(' ').next().unwrap();
+        let number = field.rsplit(' ').next().unwrap();
         let mut frame = Vec::new();
         prost::encoding::bytes::encode(number.parse().unwrap(), &Vec::<u8>::new(), &mut frame);
         if Need::of(&wire::Frame::decode(&*frame).unwrap().body.unwrap()).is_some() {

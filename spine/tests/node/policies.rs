@@ -19,7 +19,9 @@ impl PolicyEngine for Words {
         _topic: Arc<wire::TopicConfig>,
         batch: Batch,
     ) -> BoxFuture<'static, BatchVerdict> {
-        let (mut blocked, mut builder, mut count) = (Vec::new(), BatchBuilder::new(), 0);
+        let mut blocked = Vec::new();
+        let mut builder = BatchBuilder::new();
+        let mut count = 0;
         records(&batch, |index, record| {
             let mut record = record.to_record();
             match &*record.payload {

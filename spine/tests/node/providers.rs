@@ -41,7 +41,8 @@ impl Provider {
     fn token(&self) -> String {
         let keys = self.keys.lock().unwrap();
         let header = json!({"alg": "EdDSA", "kid": keys.len().to_string()});
-        let (iat, exp) = (now_seconds(), now_seconds() + 600);
+        let iat = now_seconds();
+        let exp = now_seconds() + 600;
         let claims = json!({"iss": URL, "aud": "arqonbus", "sub": "ada", "iat": iat, "exp": exp,
                             "groups": ["readers"]});
         let [header, claims] = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));

@@ -163,7 +163,8 @@ async fn a_restarted_removed_node_explains_how_to_rejoin() {
 /// One host gets certificates from another CA. That node reports it, and the others keep working.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_certificates_from_another_ca_reports_it() {
-    let (ours, theirs) = (Certificates::generate(), Certificates::generate());
+    let ours = Certificates::generate();
+    let theirs = Certificates::generate();
     let mut cluster = Cluster::start_with(3, Some(&ours)).await;
     let right = cluster.configs[2].tls.clone();
     let foreign = theirs.write(cluster.configs[0].data.parent().unwrap(), "foreign");

@@ -30,7 +30,8 @@ async fn thousands_of_waiters_get_their_own_results_before_and_after_the_jobs_en
     let client = connect(&cluster).await;
     client.create_topic("a.jobs", TopicOptions { partitions: 1, ..Default::default() }).await.unwrap();
     let producer = client.producer("a.jobs", ProducerOptions::default()).await.unwrap();
-    let (mut deliveries, mut receipts) = (Vec::new(), Vec::new());
+    let mut deliveries = Vec::new();
+    let mut receipts = Vec::new();
     for number in 0..JOB_COUNT {
         deliveries.push(producer.send(NewEvent::new(number.to_string())).await.unwrap());
     }

@@ -18,7 +18,8 @@ async fn a_revoked_token_ends_its_connections_on_every_node() {
     let cluster = Cluster::start(3).await;
     let mint = |claims: &Claims, id: &str| cluster.signer.mint_with_id(claims, id).unwrap();
     let ada = Claims { sub: "ada".into(), ..cluster.claims("acme", &["subscribe:*"]) };
-    let (one, two) = (mint(&ada, "1"), mint(&ada, "2"));
+    let one = mint(&ada, "1");
+    let two = mint(&ada, "2");
     let mut ended = Vec::new();
     for index in 0..3 {
         ended.push(cluster.connect(index, &one).await);

@@ -118,7 +118,8 @@ async fn keys_and_certificates_rotate_without_interrupting_clients() {
     let worker = tokio::spawn(work(files.client(&cluster).await));
 
     // Clients and nodes trust both CAs, and the nodes accept both keys and both secrets.
-    let (old_secret, new_secret) = (folder.path().join("old.secret"), folder.path().join("new.secret"));
+    let old_secret = folder.path().join("old.secret");
+    let new_secret = folder.path().join("new.secret");
     write(&old_secret, &cluster.configs[0].cluster_secret.as_ref().unwrap().0);
     write(&new_secret, "another secret of at least 32 bytes");
     let both = folder.path().join("both.pem");

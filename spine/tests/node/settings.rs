@@ -80,7 +80,8 @@ async fn five_nodes_in_three_zones_survive_the_loss_of_each_zone() {
         cluster.wait_ready().await;
     }
     let options = ConsumerOptions { from: From::Earliest, stop_at_end: true, ..Default::default() };
-    let (mut consumer, mut count) = (client.consumer("events", options).await.unwrap(), 0);
+    let mut consumer = client.consumer("events", options).await.unwrap();
+    let mut count = 0;
     while consumer.next().await.unwrap().is_some() {
         count += 1;
     }

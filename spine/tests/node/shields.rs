@@ -151,8 +151,11 @@ async fn unstarted_jobs_of_a_detached_client_are_redelivered() {
     let produce = Body::Produce(wire::Produce { topic: topic(), ..Default::default() });
     shield.request_of(1, produce, &[batch(&["job"])]).await.unwrap();
     let work = |worker: &str, request| {
-        let (jobs_max, wait_ms, lease_ms) = (1, limits::POLL_WAIT_MS_MAX, limits::LEASE_MS_MAX);
-        let (group, worker) = ("g".into(), worker.into());
+        let jobs_max = 1;
+        let wait_ms = limits::POLL_WAIT_MS_MAX;
+        let lease_ms = limits::LEASE_MS_MAX;
+        let group = "g".into();
+        let worker = worker.into();
         Body::Work(wire::Work {
             topic: topic(),
             group,
@@ -167,7 +170,8 @@ async fn unstarted_jobs_of_a_detached_client_are_redelivered() {
     let Ok((Body::Leased(leased), _)) = shield.request_of(1, work("one", 1 << 24), &[]).await else { panic!() };
     let unstarted = leased.leases.iter().map(|lease| wire::LeaseRef { offset: lease.offset, attempt: lease.attempt });
     let held = unstarted.collect::<Vec<_>>();
-    let (group, queue_id) = ("g".into(), leased.queue_id);
+    let group = "g".into();
+    let queue_id = leased.queue_id;
     let renew =
         wire::Renew { topic: topic(), group, leases: held.clone(), unstarted: held, queue_id, ..Default::default() };
     shield.request_of(1, Body::Renew(renew), &[]).await.unwrap();

@@ -92,7 +92,8 @@ async fn a_stream_survives_a_leader_change_and_a_writer_restart() {
 async fn no_chunks_are_written_after_one_times_out() {
     let mut cluster = Cluster::start(1).await;
     let servers = [cluster.addresses[0].client.to_string()];
-    let (request_timeout, backoff_max) = (Duration::from_secs(3), Duration::from_millis(50));
+    let request_timeout = Duration::from_secs(3);
+    let backoff_max = Duration::from_millis(50);
     let impatient = Options { request_timeout, backoff_max, ..Options::new(servers, cluster.admin()) };
     let impatient = Client::connect(impatient).await.unwrap();
     impatient.create_topic(TOPIC, TopicOptions::default()).await.unwrap();

@@ -39,7 +39,8 @@ async fn publish_and_read(client: &Client, topic: &str, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_needs_the_ca_of_the_node() {
-    let (ours, theirs) = (Certificates::generate(), Certificates::generate());
+    let ours = Certificates::generate();
+    let theirs = Certificates::generate();
     let cluster = Cluster::start_with(1, Some(&ours)).await;
     cluster.create(0, "events", 1).await.unwrap();
     for (ca, part) in

@@ -72,7 +72,8 @@ async fn a_connection_continues_with_a_renewed_token() {
     expired(witness).await;
     let produce = wire::Produce { topic: "events".into(), ..Default::default() };
     let written = client.send(Body::Produce(produce), &[batch(&["late"])]).await;
-    let (mut is_written, mut is_read) = (false, false);
+    let mut is_written = false;
+    let mut is_read = false;
     while !(is_written && is_read) {
         match client.receive().await.unwrap() {
             (id, Ok((Body::Produced(_), _))) if id == written => is_written = true,
@@ -89,7 +90,8 @@ async fn a_client_keeps_working_across_token_renewals() {
     for topic in ["events", "quiet", "x.jobs"] {
         cluster.create(0, topic, 1).await.unwrap();
     }
-    let (signer, claims) = (cluster.signer.clone(), cluster.claims("acme", &["publish:*", "subscribe:*"]));
+    let signer = cluster.signer.clone();
+    let claims = cluster.claims("acme", &["publish:*", "subscribe:*"]);
     let given = Arc::new(AtomicUsize::new(0));
     let credentials = Credentials::token_from({
         let given = given.clone();

@@ -65,7 +65,8 @@ async fn creating_a_topic_from_the_sdk_is_idempotent() {
     // Two instances of a service start at the same time.
     let (one, other) =
         tokio::join!(programs[0].create_topic("a.jobs", options.clone()), programs[1].create_topic("a.jobs", options));
-    let (one, other) = (one.unwrap(), other.unwrap());
+    let one = one.unwrap();
+    let other = other.unwrap();
     assert_eq!((one.partitions.len(), one.replication, one.attempts_max), (3, 3, 2));
     assert_eq!((one.topic_id, one.results_topic.as_str()), (other.topic_id, "a.results"));
     // Later calls return the existing topic, regardless of their options.
@@ -274,7 +275,9 @@ async fn a_circuit_keeps_key_order_when_its_source_and_target_grow() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, "from", 2).await.unwrap();
     cluster.create(0, "to", 2).await.unwrap();
-    let (mut control, admin, name) = (cluster.control(0).await, cluster.admin(), || "copy".to_owned());
+    let mut control = cluster.control(0).await;
+    let admin = cluster.admin();
+    let name = || "copy".to_owned();
     let edge =
         wire::EdgeSpec { name: name(), from: "from".into(), to: "to".into(), earliest: true, ..Default::default() };
     let apply = wire::ApplyCircuitRequest { name: name(), edges: vec![edge], ..Default::default() };

@@ -25,7 +25,8 @@ fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        let (path, at) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let at = to.join(entry.file_name());
         if path.is_dir() {
             copy(&path, &at);
             continue;

@@ -29,7 +29,8 @@ async fn crash_with(cluster: &Cluster, client: &Client, topic: &str, partition: 
         // A job with an option is accepted only once the log has the newest format.
         publish(client, topic, partition, NewEvent::new("suspect").time_to_live(LONG * 10)).await;
     }
-    let (group, worker) = ("default".into(), "doomed".into());
+    let group = "default".into();
+    let worker = "doomed".into();
     let work = wire::Work { topic: topic.into(), partition, group, worker, lease_ms: 1_000, ..Default::default() };
     let mut raw = cluster.connect(0, &cluster.admin()).await;
     assert_eq!(raw.work(wire::Work { jobs_max: count, ..work }).await.unwrap().0.leases.len(), count as usize);
@@ -83,7 +84,8 @@ async fn two_workers_of_one_client_take_turns_with_the_jobs_of_a_dead_worker() {
     let client = queue(&cluster, "a.jobs", 1).await;
     queue(&cluster, "b.jobs", 1).await;
     tokio::join!(crash_with(&cluster, &client, "a.jobs", 0, 1), crash_with(&cluster, &client, "b.jobs", 0, 1));
-    let (mut one, mut other) = (worker(&client, "a.jobs", LONG * 10).await, worker(&client, "b.jobs", LONG * 10).await);
+    let mut one = worker(&client, "a.jobs", LONG * 10).await;
+    let mut other = worker(&client, "b.jobs", LONG * 10).await;
     let job = next(&mut one).await;
     assert!(is_withheld(&mut other).await);
     job.ack().await.unwrap();

@@ -147,7 +147,8 @@ impl Descriptors {
             })
         };
         let state = FileState { plain: Some(Arc::new(self.count(file))), ..FileState::default() };
-        let (descriptors, was_used) = (Arc::clone(self), AtomicBool::new(true));
+        let descriptors = Arc::clone(self);
+        let was_used = AtomicBool::new(true);
         let file = Arc::new(CachedFile { descriptors, name, is_writable, was_used, state: Mutex::new(state) });
         self.track(&file);
         Ok(file)

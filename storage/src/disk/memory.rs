@@ -471,8 +471,10 @@ impl Disk for MemoryDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut contents = self.change()?;
         let node = contents.node(from)?;
-        let ((dir, old), (to_dir, new)) = (split(from), split(to));
-        let (unset, set) = ((old.to_owned(), None), (new.to_owned(), Some(node)));
+        let (dir, old) = split(from);
+        let (to_dir, new) = split(to);
+        let unset = (old.to_owned(), None);
+        let set = (new.to_owned(), Some(node));
         if dir == to_dir {
             return self.change_names(dir, vec![unset, set], &mut contents);
         }
@@ -602,7 +604,8 @@ impl File for MemoryFile {
 
 impl BlockFile for MemoryFile {
     fn write(&self, blocks: &[u8], at: u64) -> io::Result<()> {
-        let (size, end) = (blocks.len(), at + blocks.len() as u64);
+        let size = blocks.len();
+        let end = at + blocks.len() as u64;
         assert!(size.is_multiple_of(BLOCK_SIZE) && at.is_multiple_of(BLOCK_SIZE as u64), "whole blocks only");
         assert!((blocks.as_ptr() as usize).is_multiple_of(BLOCK_SIZE), "blocks are aligned in memory");
         let mut contents = self.disk.change()?;

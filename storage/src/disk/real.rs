@@ -82,8 +82,10 @@ impl RealDisk {
 
     fn file(&self, path: PathBuf, options: &fs::OpenOptions) -> io::Result<Arc<dyn File>> {
         let file = self.descriptors.open(path, options, !self.read_only)?;
-        let (map, size_seen) = (OnceLock::new(), AtomicU64::new(0));
-        let (may_be_direct, user) = (AtomicBool::new(self.direct), Arc::default());
+        let map = OnceLock::new();
+        let size_seen = AtomicU64::new(0);
+        let may_be_direct = AtomicBool::new(self.direct);
+        let user = Arc::default();
         Ok(Arc::new(RealFile { file, may_be_direct, map, user, size_seen }))
     }
 

@@ -112,7 +112,9 @@ impl Checker<'_> {
         let (first, last) = entries;
         let marked = self.log.marked_next_index.unwrap_or(0);
         let is_damage = first < marked && last >= self.log.start();
-        let (path, first, last) = (path.to_owned(), RaftIndex(first), RaftIndex(last));
+        let path = path.to_owned();
+        let first = RaftIndex(first);
+        let last = RaftIndex(last);
         self.check.faults.push(Fault { path, at, first, last, reason, is_damage });
     }
 

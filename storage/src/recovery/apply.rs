@@ -65,7 +65,8 @@ impl Opener<'_> {
             if torn || mark.next_index != walked.end.index {
                 sealed |= torn;
                 let sealed_at = sealed.then_some(tail.end);
-                let (next_index, chain) = (walked.end.index, walked.end.chain);
+                let next_index = walked.end.index;
+                let chain = walked.end.chain;
                 mark = Mark { sequence: mark.sequence + 1, next_index, chain, sealed_at, committed: mark.committed };
                 tail.segment.write_mark(&mark)?;
                 planted::crash_point("recovery-marked");

@@ -234,7 +234,8 @@ impl Opener<'_> {
                 == (point.index, point.offset, point.chain, point.term))
         };
         let header = &segment.header;
-        let (base_index, base_offset) = (header.base_index.0, header.base_offset.0);
+        let base_index = header.base_index.0;
+        let base_offset = header.base_offset.0;
         let begins_here = |first: &IndexPoint| {
             first.at >= SEGMENT_DATA_AT && first.index >= base_index && first.offset >= base_offset
         };
@@ -261,7 +262,8 @@ fn jump(points: &[IndexPoint], walk: &mut Walk<'_>, state: &mut SegmentState, en
 
 /// Where the entries of a segment begin.
 fn begin_of(header: &SegmentHeader) -> Cursor {
-    let (index, offset) = (header.base_index.0, header.base_offset.0);
+    let index = header.base_index.0;
+    let offset = header.base_offset.0;
     Cursor { at: SEGMENT_DATA_AT, index, offset, chain: header.chain, term: header.term_before.0 }
 }
 

@@ -166,8 +166,10 @@ pub(crate) struct SegmentState {
 impl SegmentState {
     pub fn new(segment: Arc<Segment>, index_step: u64) -> Self {
         let header = &segment.header;
-        let (next_index, next_offset) = (header.base_index.0, header.base_offset.0);
-        let (last_term, last_time_ms) = (header.term_before.0, header.time_before_ms);
+        let next_index = header.base_index.0;
+        let next_offset = header.base_offset.0;
+        let last_term = header.term_before.0;
+        let last_time_ms = header.time_before_ms;
         Self {
             end: SEGMENT_DATA_AT,
             next_index,

@@ -99,7 +99,8 @@ fn fuzz(name: &str, count_min: u64) {
     assert!(!corpus.is_empty(), "target {name} has no inputs");
 
     let seed = number_of("FUZZ_SEED").unwrap_or(SEED);
-    let (mut random, mut count) = (Random(seed), 0_u64);
+    let mut random = Random(seed);
+    let mut count = 0_u64;
     let end = Instant::now() + Duration::from_secs(number_of("FUZZ_SECONDS").unwrap_or(0));
     while count < count_min || Instant::now() < end {
         let input = mutate(&mut random, &corpus);

@@ -570,9 +570,11 @@ fn check_all(
             let number = if number < always { number } else { always + search.case(number - always, count - always) };
             let case = case(number);
             let label = format!("{}, {}: {}", scenario.name, case.path, case.what);
-            let (kind, derived) = (kind_of(&case.path), is_derived(&case.path));
+            let kind = kind_of(&case.path);
+            let derived = is_derived(&case.path);
             let outcome = scenario.check(medium, case).unwrap_or_else(|violation| {
-                let (seed, seconds) = (search.seed, search.seconds);
+                let seed = search.seed;
+                let seconds = search.seconds;
                 panic!("{label}: {violation}\nreplay with: FLIP_SEED={seed} FLIP_SECONDS={seconds}")
             });
             if derived {

@@ -24,7 +24,8 @@ fn entries_are_readable_at_once_and_the_same_after_a_restart() {
         assert_eq!(log.next_offset(), Offset(5));
         let before = read_entries(&log, 0, usize::MAX);
         // A caller may still hold the old store and log.
-        let (old_store, old) = (store.clone(), log);
+        let old_store = store.clone();
+        let old = log;
         block_on(store.close());
 
         let (_store, log, recovery) = fixture.open();

@@ -382,7 +382,8 @@ struct PowerCut {
 
 /// Returns the number of acknowledged entries, or the violated guarantee.
 fn check_power_cut(cut: PowerCut, skipped: SkippedSync) -> Result<usize, String> {
-    let (disk, seed) = (MemoryDisk::new(), cut.seed);
+    let disk = MemoryDisk::new();
+    let seed = cut.seed;
     let (history, _) = run(&disk, Some(cut.at), skipped, &Names::default());
     let mut disk = disk.cut_with(cut.unsynced, seed);
     if seed % 2 == 1 {
@@ -442,7 +443,8 @@ fn power_cut_at_any_operation_loses_nothing_acknowledged() {
     let seeds: u64 = std::env::var("CRASH_SEEDS").map_or(4, |seeds| seeds.parse().unwrap());
     let outcomes = [Unsynced::Lost, Unsynced::Kept, Unsynced::Torn].into_iter().zip(0..);
     let outcomes: Vec<_> = outcomes.chain((0..seeds).map(|seed| (Unsynced::Any, seed))).collect();
-    let (mut cut_count, mut acknowledged_count) = (0, 0);
+    let mut cut_count = 0;
+    let mut acknowledged_count = 0;
     for at in 0..count + 20 {
         for (unsynced, seed) in &outcomes {
             let cut = PowerCut { at, unsynced: *unsynced, seed: at * 1_000 + seed };

@@ -28,7 +28,8 @@ fn a_flipped_bit_below_the_mark_is_never_silent() {
     let disk = closed(6, 900);
     let all = files(&disk, "");
     assert!(all.len() >= 5, "two segments, manifest, vote, checkpoint: {all:?}");
-    let (mut quarantined_count, mut damaged_count) = (0, 0);
+    let mut quarantined_count = 0;
+    let mut damaged_count = 0;
     for path in all {
         let whole = disk.bytes(&path).unwrap();
         for at in (0..whole.len()).filter(|at| whole[*at] != 0 || at % 256 == 0).step_by(5) {
@@ -148,7 +149,8 @@ fn a_newer_format_is_refused_and_not_touched() {
 
 #[test]
 fn a_stale_file_of_another_placement_is_quarantined() {
-    let (disk, other) = (closed(5, 900), closed(5, 900));
+    let disk = closed(5, 900);
+    let other = closed(5, 900);
     let path = files(&disk, ".seg").remove(0);
     disk.set_bytes(&path, &other.bytes(&path).unwrap()).unwrap();
     assert!(matches!(open_on(Arc::new(disk), one_thread()), Err(OpenError::Quarantined { .. })));

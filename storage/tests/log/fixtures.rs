@@ -316,7 +316,8 @@ fn a_newer_version_of_any_file_is_refused_by_name_and_nothing_is_touched() {
         let opened = store_on(Arc::new(disk.for_new_process()), Backend::Plain).and_then(|store| {
             let (group, replica) =
                 path.strip_prefix("logs/").unwrap().split('/').next().unwrap().split_once('-').unwrap();
-            let (group, replica) = (group.parse().unwrap(), replica.parse().unwrap());
+            let group = group.parse().unwrap();
+            let replica = replica.parse().unwrap();
             store.open_log(GroupId(group), ReplicaId(replica)).map(drop)
         });
         let error = opened.err().unwrap_or_else(|| panic!("{case} has version 2, which was not detected"));

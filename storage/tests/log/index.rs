@@ -37,7 +37,8 @@ fn assert_intact(disk: &MemoryDisk, what: &str) {
 #[test]
 fn open_skips_data_before_the_last_index_point() {
     let disk = closed();
-    let (segments, indexes) = (files(&disk, ".seg"), files(&disk, ".idx"));
+    let segments = files(&disk, ".seg");
+    let indexes = files(&disk, ".idx");
     assert!(indexes.len() >= 3, "{indexes:?} of {segments:?}");
     assert_intact(&disk, "with its indexes");
     for index in &indexes {
@@ -152,7 +153,8 @@ fn an_indexed_entry_that_is_torn_leaves_the_one_before_it_whole() {
     block_on(store.close());
 
     let segment = files(&disk, ".seg").pop().unwrap();
-    let (mut bytes, arrived) = (disk.bytes(&segment).unwrap(), later.bytes(&segment).unwrap());
+    let mut bytes = disk.bytes(&segment).unwrap();
+    let arrived = later.bytes(&segment).unwrap();
     let base: u64 = segment[segment.len() - 24..segment.len() - 4].parse().unwrap();
     assert!(base < 60, "the segment began in the first term");
     let at = DATA_AT + (70 - base) as usize * (128 + SIZE);

@@ -19,7 +19,8 @@ fn appends_are_durable_after_an_inline_flush_is_run_or_dropped() {
             // An inline flush requires the log to have been idle.
             std::thread::sleep(Duration::from_millis(1));
             let (sender, receiver) = channel();
-            let (first, second) = (next_index(&log), next_index(&log) + 1);
+            let first = next_index(&log);
+            let second = next_index(&log) + 1;
             let report = |index| {
                 let sender = sender.clone();
                 Box::new(move |result: std::io::Result<()>| {

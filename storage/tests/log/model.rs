@@ -296,7 +296,8 @@ impl<'a> Machine<'a> {
             Medium::Memory(disk) => Some(disk.clone()),
             Medium::Real(_) => None,
         };
-        let (model, waiting) = (Model::default(), Vec::new());
+        let model = Model::default();
+        let waiting = Vec::new();
         let mut machine =
             Self { fixture, memory, faults: None, opened: None, model, term: 1, checkpoint_end: 0, waiting };
         machine.open();
@@ -360,7 +361,8 @@ impl<'a> Machine<'a> {
                 self.term += 1;
                 let position = LogPosition::new(self.term, model.next() + ahead);
                 let offset = model.next_offset + ahead;
-                let (vote, checkpoints) = (model.vote.clone(), model.checkpoints.clone());
+                let vote = model.vote.clone();
+                let checkpoints = model.checkpoints.clone();
                 *model = Model { vote, checkpoints, flushed: position.index.0 + 1, ..Model::default() };
                 (model.purged, model.log_start, model.next_offset) = (Some(position), offset, offset);
                 model.save_checkpoint(CheckpointKind::Newest, position);
@@ -527,7 +529,8 @@ fn random_runs_cover_power_cuts_and_failures() {
         let calls = calls().new_tree(&mut runner).unwrap().current();
         run(&Fixture::memory(), calls);
     }
-    let (cuts, failures) = (CUT_COUNT.load(Ordering::Relaxed), FAILURE_COUNT.load(Ordering::Relaxed));
+    let cuts = CUT_COUNT.load(Ordering::Relaxed);
+    let failures = FAILURE_COUNT.load(Ordering::Relaxed);
     println!("{cuts} kills and power cuts, {failures} failures of the disk");
     assert!(cuts > 20 && failures > 10, "{cuts} kills and power cuts, {failures} failures of the disk");
     let recycled = RECYCLED_COUNT.load(Ordering::Relaxed);

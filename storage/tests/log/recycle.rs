@@ -192,7 +192,9 @@ fn stale_batch_at_the_same_position_is_rejected() {
         repeat_while(|| recycled_count(&store) == before, || append_many(&log, 1, 1, 900));
         append_many(&log, 1, seed % 5, 900);
         let kept = read_entries(&log, first_index(&log), 10_000);
-        let (next, offset, term) = (next_index(&log), log.next_offset().0, 1);
+        let next = next_index(&log);
+        let offset = log.next_offset().0;
+        let term = 1;
         let last_chain = Header::chain_value(&kept.last().unwrap().header.encode());
         block_on(store.close());
         drop(log);
@@ -269,7 +271,9 @@ fn files_are_shared_only_between_logs_of_one_owner() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     let open = |group: u64| store.open_log(GroupId(group), ReplicaId(1)).unwrap().0;
-    let (same, other, unowned) = (open(20), open(21), open(22));
+    let same = open(20);
+    let other = open(21);
+    let unowned = open(22);
     log.set_owner("alpha");
     same.set_owner("alpha");
     other.set_owner("beta");
@@ -336,7 +340,8 @@ fn control_entries_work_in_recycled_files() {
     let disk = MemoryDisk::new();
     let (store, log) = open_on(&disk);
     fill_pool(&store, &log, 1);
-    let (before, start) = (recycled_count(&store), next_index(&log));
+    let before = recycled_count(&store);
+    let start = next_index(&log);
     repeat_while(
         || recycled_count(&store) == before,
         || append_flushed(&log, vec![control(1, next_index(&log), &"control ".repeat(100))]),

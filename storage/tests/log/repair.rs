@@ -94,7 +94,8 @@ fn a_flipped_bit_in_committed_entries_is_repaired_and_one_above_is_quarantined()
     let disk = closed();
     let segments = files(&disk, ".seg");
     assert!(segments.len() >= 3, "{segments:?}");
-    let (mut repaired, mut quarantined) = (0, 0);
+    let mut repaired = 0;
+    let mut quarantined = 0;
     for path in &segments {
         let whole = disk.bytes(path).unwrap();
         let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
@@ -187,7 +188,8 @@ fn a_record_with_a_damaged_header_is_neither_skipped_by_time_nor_expired_early()
     let whole = disk.bytes(path).unwrap();
     let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
     for at in (DATA_AT + 30..used).step_by(ENTRY_SIZE) {
-        let (copy, mut bytes) = (MemoryDisk::copy_of(&disk), whole.clone());
+        let copy = MemoryDisk::copy_of(&disk);
+        let mut bytes = whole.clone();
         bytes[at] ^= 1;
         copy.set_bytes(path, &bytes).unwrap();
         let (_store, log, recovery) = open(&copy);
@@ -354,7 +356,8 @@ fn repair_is_atomic_under_power_cuts() {
     inside.set_bytes(&segments[1], &bytes).unwrap();
     let between = MemoryDisk::copy_of(&whole);
     between.set_bytes(&segments[0], &[]).unwrap();
-    let (mut cuts, mut repaired) = (0, 0);
+    let mut cuts = 0;
+    let mut repaired = 0;
     for (case, damaged) in [("inside a segment", inside), ("a whole segment", between)] {
         for step in 0.. {
             let disk = MemoryDisk::copy_of(&damaged);

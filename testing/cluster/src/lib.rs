@@ -212,7 +212,8 @@ impl Cluster {
         let starting = configs.iter().zip(bound).zip(&clocks);
         let mut disks = Vec::new();
         let starting = starting.map(|((config, bound), clock)| {
-            let (config, clock) = (config.clone(), clock.clone());
+            let config = config.clone();
+            let clock = clock.clone();
             let identity = Identity { cluster: config.cluster.clone(), node: config.node_id() };
             let store = on_faulty_disks.then(|| {
                 let disk = FaultyDisk::new(Arc::new(RealDisk::create(&config.data).unwrap()));

@@ -93,7 +93,8 @@ pub async fn prepare(cluster: &Cluster) {
     for name in ["a.jobs", "a.events", "a.copies"] {
         cluster.create(0, name, 1).await.unwrap();
     }
-    let (admin, mut control) = (cluster.admin(), cluster.control(0).await);
+    let admin = cluster.admin();
+    let mut control = cluster.control(0).await;
     cluster.connect(0, &admin).await.produce("a.jobs", 0, batch(&["job"])).await.unwrap();
     let schedule = Body::ChangeSchedule(request!(ChangeSchedule, name: "yearly", change: yearly()).into());
     cluster.connect(0, &admin).await.request(schedule, &[]).await.unwrap();
@@ -117,7 +118,8 @@ pub fn frames(is_strict: bool) -> Vec<Frame> {
     macro_rules! table {
         ($($variant:ident($message:ident $(, $field:ident: $value:expr)*) => $allowed:expr,)*) => {
             vec![$({
-                let (request, allowed): (_, Allowed) = (request!($message $(, $field: $value)*), $allowed);
+                let request = request!($message $(, $field: $value)*);
+                let allowed: Allowed = $allowed;
                 Frame { message: stringify!($message), body: Body::$variant(request.into()), allowed: allowed.concat() }
             }),*]
         };

@@ -31,7 +31,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     std::hint::black_box((tokens, consumer::subscribed_topics(&bytes), consumer::assigned_partitions(&bytes)));
 
     // The input as the part of a batch that its checksum covers.
-    let (size, crc) = ((data.len() as u32 + 9).to_be_bytes(), crc32c::crc32c(data).to_be_bytes());
+    let size = (data.len() as u32 + 9).to_be_bytes();
+    let crc = crc32c::crc32c(data).to_be_bytes();
     if let Some(native) = to_native(&[&[0; 8][..], &size, &[0, 0, 0, 0, 2], &crc, data].concat().into()) {
         let fetched = to_kafka(&native);
         assert_eq!(to_native(&fetched).as_ref().map(to_kafka), Some(fetched));

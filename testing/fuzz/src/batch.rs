@@ -39,7 +39,8 @@ fn decode(data: &[u8]) {
 
 /// Reads the records of a batch in every way; all must agree.
 fn read(batch: &Batch) {
-    let (mut count, mut size) = (0, 0);
+    let mut count = 0;
+    let mut size = 0;
     let visited = visit_records(batch, |number, record| {
         assert_eq!(number, count);
         count += 1;
@@ -176,7 +177,8 @@ pub fn stamps(data: &[u8]) {
     let mut source = Source(data);
     let count = u32::from(source.byte());
     let bytes = Bytes::copy_from_slice(source.0);
-    let (jobs, may_have_causes) = (decode_job_stamps(&bytes), may_have_causes(&bytes));
+    let jobs = decode_job_stamps(&bytes);
+    let may_have_causes = may_have_causes(&bytes);
     let index = StampIndex::new(&bytes, count);
     if let Ok(Some(stamps)) = decode_stamps(&bytes, count) {
         assert_eq!(jobs, Ok(stamps.jobs()));

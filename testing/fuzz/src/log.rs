@@ -161,7 +161,8 @@ fn mutate(files: &mut Files, source: &mut Source<'_>) -> bool {
         }
         let path = &paths[usize::from(source.byte()) % paths.len()];
         let Some(bytes) = files.get_mut(path) else { continue };
-        let (mutation, position) = (source.byte(), source.number());
+        let mutation = source.byte();
+        let position = source.number();
         let block = if path.ends_with(".seg") { [0, 4_096, 8_192][position % 3] } else { 0 };
         let size = usize::from(source.byte());
         has_wrong_index |= path.ends_with(".idx") && matches!(mutation % 7, 1 | 6);
@@ -248,7 +249,8 @@ pub fn recovery(data: &[u8]) {
             return;
         }
     };
-    let (found, position) = (read(&log), (log.purged(), log.last(), log.vote()));
+    let found = read(&log);
+    let position = (log.purged(), log.last(), log.vote());
     drop((log, store));
     let (_store, log) = open(&disk).expect("a log that opened once opens again");
     assert_eq!((log.purged(), log.last(), log.vote()), position);

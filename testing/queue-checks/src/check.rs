@@ -178,13 +178,15 @@ mod tests {
     }
 
     pub(super) fn result(first: u64, end: Outcome) -> Event {
-        let (job, replay) = (Some(100 + first), String::new());
+        let job = Some(100 + first);
+        let replay = String::new();
         at(901, 1, Fact::Result { first, job, end, replay, topic_is_live: true })
     }
 
     /// The job at offset 0 is dead-lettered, and its retry at `offset` succeeds.
     pub(super) fn retried(second: u64, offset: u64) -> Vec<Event> {
-        let (job, replay) = (Some(100), String::new());
+        let job = Some(100);
+        let replay = String::new();
         vec![
             result(0, Outcome::Dead),
             at(second, 9, Fact::Handled { letters: vec![0], retry: true }),
@@ -195,7 +197,8 @@ mod tests {
 
     /// A worker requests and leases the job at `offset`.
     pub(super) fn taken(second: u64, client: u64, offset: u64) -> Vec<Event> {
-        let (job, replay) = (Some(100 + offset), String::new());
+        let job = Some(100 + offset);
+        let replay = String::new();
         vec![
             at(second, client, Fact::Asks { version: 1, candidate: false }),
             at(second, client, Fact::Takes { job, offset, attempt: 1, replay }),

@@ -326,7 +326,8 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
         _ => {}
     }
     let mut fork = || StdRng::seed_from_u64(random.random());
-    let (mut producers, mut workers) = (JoinSet::new(), JoinSet::new());
+    let mut producers = JoinSet::new();
+    let mut workers = JoinSet::new();
     for partition in 0..shared.setup.partitions {
         let submitter_count = if shared.setup.kind == Kind::Backlog { 0 } else { SUBMITTER_COUNT };
         for _ in 0..submitter_count {
@@ -405,7 +406,8 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
 
 impl Shared {
     fn new(setup: Setup, stop_flag: StopFlag) -> Self {
-        let (jobs, results) = (setup.topic(), format!("{}.results", setup.name));
+        let jobs = setup.topic();
+        let results = format!("{}.results", setup.name);
         let to_cancel = (0..setup.partitions).map(|_| Mutex::default()).collect();
         let counter = || AtomicU64::new(1);
         Self {

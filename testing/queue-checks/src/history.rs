@@ -123,8 +123,10 @@ impl<'a> History<'a> {
     }
 
     fn find_jobs(&mut self) {
-        let (mut published, mut answered) = (HashMap::new(), HashMap::new());
-        let (mut asked, mut handled) = (HashMap::new(), HashMap::new());
+        let mut published = HashMap::new();
+        let mut answered = HashMap::new();
+        let mut asked = HashMap::new();
+        let mut handled = HashMap::new();
         for event in self.events {
             match &event.fact {
                 Fact::Publishes { job, options } => drop(published.insert(*job, (event.at_ns, options))),
@@ -196,7 +198,8 @@ impl<'a> History<'a> {
     fn apply_events(&mut self) {
         let mut asked = HashMap::new();
         for event in self.events {
-            let (at_ns, partition) = (event.at_ns, event.partition);
+            let at_ns = event.at_ns;
+            let partition = event.partition;
             match &event.fact {
                 Fact::Asks { version, candidate } => {
                     asked.insert(event.client, (at_ns, *version, *candidate));

@@ -39,7 +39,10 @@ impl Settings {
 
     fn draw(random: &mut StdRng) -> Self {
         let mut limit = |range| if random.random() { random.random_range(range) } else { 0 };
-        let (concurrency, rate, key_concurrency, key_rate) = (limit(2..6), limit(15..60), limit(1..3), limit(3..12));
+        let concurrency = limit(2..6);
+        let rate = limit(15..60);
+        let key_concurrency = limit(1..3);
+        let key_rate = limit(3..12);
         Self { concurrency, rate, key_concurrency, key_rate, fair: random.random() }
     }
 

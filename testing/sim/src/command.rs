@@ -362,7 +362,8 @@ fn run_found(args: &FoundArgs) -> ExitCode {
     let mut totals = Totals::default();
     for found in all.iter().skip(skipped) {
         let arguments = found.arguments();
-        let (seed, rules) = (found.seed, found.found.join(", "));
+        let seed = found.seed;
+        let rules = found.found.join(", ");
         if args.list {
             let tested =
                 found.test.as_ref().map_or(String::new(), |(file, name)| format!("; tested by {name} in {file}"));
@@ -407,7 +408,8 @@ fn print_report(report: &Report, as_json: bool, arguments: &[String]) {
 
 /// Prints the summary and returns the exit code.
 fn summarise(totals: &Totals) -> ExitCode {
-    let (simulated_s, seconds) = (totals.simulated_ms as f64 / 1_000.0, totals.took.as_secs_f64());
+    let simulated_s = totals.simulated_ms as f64 / 1_000.0;
+    let seconds = totals.took.as_secs_f64();
     eprintln!(
         "{} seeds in {seconds:.0} s, {:.0} per minute: {} failed; {simulated_s:.0} s simulated at {:.1} \
          ms of CPU per second, \

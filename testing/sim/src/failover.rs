@@ -104,7 +104,8 @@ pub fn run(scenario: Scenario, node_count: u8, seed: u64) -> FailoverReport {
     let victim = (seed % u64::from(node_count)) as usize;
     // A partition's replicas are on consecutive nodes, starting with its preferred leader.
     let survivor = (victim + if matches!(scenario, Scenario::Cut) { 3 } else { 1 }) % usize::from(node_count);
-    let (access, probes) = (run.cluster.access.clone(), Probes::default());
+    let access = run.cluster.access.clone();
+    let probes = Probes::default();
     run.complete(set_up(access.clone(), node_count.into()));
     run.advance(1_000);
     run.world.spawn(run.cluster.clients(), probe_all(scenario, access.clone(), probes.clone()));

@@ -14,7 +14,8 @@ type Logs = BTreeMap<u64, Vec<ReplicaLog>>;
 /// Returns the logs of all members, and errors for stores that cannot be opened. With `wants_values`, the logs include
 /// offsets and values.
 pub fn read(cluster: &mut Cluster, wants_values: bool) -> (Logs, Vec<String>) {
-    let (mut out, mut errors) = (Logs::new(), Vec::new());
+    let mut out = Logs::new();
+    let mut errors = Vec::new();
     for index in &cluster.members {
         let machine = &mut cluster.machines[*index];
         let node = u64::from(machine.number);

@@ -69,8 +69,10 @@ impl Machine {
         let memory = MemoryDisk::new();
         let disk = FaultyDisk::new(Arc::new(memory.clone()));
         let shared = Arc::default();
-        let (failed_count, boot_count) = (0, 0);
-        let (is_stopping, ignores_syncs) = (false, false);
+        let failed_count = 0;
+        let boot_count = 0;
+        let is_stopping = false;
+        let ignores_syncs = false;
         Self {
             number,
             config,
@@ -166,7 +168,8 @@ impl Machine {
         self.boot_count += 1;
         self.is_stopping = false;
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let (config, options) = (self.config.clone(), self.options.clone());
+        let config = self.config.clone();
+        let options = self.options.clone();
         let object_stores = self.object_stores.clone().map(|stores| Arc::new(stores) as _);
         let extensions = Extensions { object_stores, policy_engine: Some(Arc::new(BlockAll)), ..Extensions::default() };
         let program = run((config, extensions), options, disk, self.shared.clone(), self.random.fork());
@@ -177,12 +180,16 @@ impl Machine {
     /// outcome.
     pub fn restore(&mut self, url: &str, world: &mut World) {
         self.shared = Arc::default();
-        let (store, stores) = (self.open_store(), self.object_stores.clone());
-        let (config, shared, random) = (self.config.clone(), self.shared.clone(), self.random.fork());
+        let store = self.open_store();
+        let stores = self.object_stores.clone();
+        let config = self.config.clone();
+        let shared = self.shared.clone();
+        let random = self.random.fork();
         let source = RestoreSource::newest(url, IfStale::Earlier);
         world.boot(self.host(), async move {
             let restored = async {
-                let (store, stores) = (store.map_err(|error| error.to_string())?, stores.ok_or("no archive")?);
+                let store = store.map_err(|error| error.to_string())?;
+                let stores = stores.ok_or("no archive")?;
                 tokio::spawn(step(store.clone(), shared.clone(), random));
                 restore_into(&store, &config, source, &stores).await.map_err(|error| error.to_string())?;
                 store.close().await;

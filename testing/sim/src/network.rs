@@ -201,7 +201,8 @@ impl Network {
     /// Delivers the first packet of a pipe, or schedules its retransmission.
     fn arrive(&mut self, id: ConnectionId, from: Side) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let (source, target) = (connection.end(from).host, connection.end(from.other()).host);
+        let source = connection.end(from).host;
+        let target = connection.end(from.other()).host;
         let pipe = connection.pipe_mut(from);
         pipe.is_scheduled = false;
         if pipe.packets.is_empty() {
@@ -245,7 +246,8 @@ impl Network {
 
     fn push(&mut self, id: ConnectionId, from: Side, packet: Packet) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let (source, target) = (connection.end(from).host, connection.end(from.other()).host);
+        let source = connection.end(from).host;
+        let target = connection.end(from.other()).host;
         let link = self.links.between(source, target);
         let delay_ns = self.random.range(link.delay_ns.0..link.delay_ns.1.max(link.delay_ns.0 + 1));
         let pipe = connection.pipe_mut(from);

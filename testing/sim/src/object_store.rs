@@ -102,7 +102,8 @@ impl ObjectStores {
             let Faults { random, percent, outages, failed_count } = &mut *self.lock();
             let applies = |outage: &Outage| outage.host.is_none_or(|host| host == system::host());
             let is_down = outages.iter().any(|outage| outage.during_ns.contains(&now_ns()) && applies(outage));
-            let (is_slow, is_lost) = (random.percent(*percent), random.percent(*percent) || is_down);
+            let is_slow = random.percent(*percent);
+            let is_lost = random.percent(*percent) || is_down;
             *failed_count += u64::from(is_lost);
             (random.range(if is_slow { SLOW_MS } else { LATENCY_MS }), is_lost)
         };

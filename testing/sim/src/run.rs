@@ -297,7 +297,9 @@ pub fn run(settings: &Settings) -> Report {
 impl Run {
     /// Advances time until `flag` is set. Returns false on timeout.
     fn wait_for(&mut self, flag: &Arc<AtomicBool>, until_ns: u64) -> bool {
-        let (world, cluster, faults) = (&mut self.world, &mut self.cluster, &mut self.faults);
+        let world = &mut self.world;
+        let cluster = &mut self.cluster;
+        let faults = &mut self.faults;
         world.run_until(until_ns, &mut |world, host| {
             faults.crash_if_due(world, cluster, host);
             flag.load(Relaxed)
@@ -335,7 +337,8 @@ impl Run {
                 .extend((0..partitions).map(|partition| TopicPartition { topic: (*topic).to_owned(), partition }));
         }
         self.topic_partitions.push(TopicPartition { topic: TRIMMED.to_owned(), partition: 0 });
-        let (access, queues) = (self.cluster.access.clone(), self.queues.clone());
+        let access = self.cluster.access.clone();
+        let queues = self.queues.clone();
         let in_time = self.run_client(now_ns() + SETUP_NS, async move {
             for (name, partitions) in topics.iter().map(|name| (*name, partitions)).chain([(TRIMMED, 1)]) {
                 let config = wire::TopicConfig {
@@ -363,7 +366,8 @@ impl Run {
 
     /// Runs the workload with faults, then heals them and collects the final state.
     fn work(&mut self, length: Duration) {
-        let (producers, workers) = (Stop::default(), Stop::default());
+        let producers = Stop::default();
+        let workers = Stop::default();
         self.start_clients(&producers, &workers);
         self.start_metadata_clients(&producers);
         self.inject_faults(length, &producers, &workers);
@@ -402,7 +406,9 @@ impl Run {
             let deaths = self.workers.iter().map(|worker| worker.dies_ns);
             let next_ns = deaths.chain(self.faults.next_ns()).min().unwrap_or(end_ns);
             let until_ns = next_ns.clamp(now_ns(), end_ns);
-            let (world, cluster, faults) = (&mut self.world, &mut self.cluster, &mut self.faults);
+            let world = &mut self.world;
+            let cluster = &mut self.cluster;
+            let faults = &mut self.faults;
             world.run_until(until_ns, &mut |world, host| faults.crash_if_due(world, cluster, host));
             faults.act(world, cluster);
             self.replace_workers(workers);
@@ -413,25 +419,31 @@ impl Run {
         let mut client = self.first_client;
         let load = self.load;
         for topic_partition in self.topic_partitions.clone() {
-            let (access, history) = (&self.cluster.access, &self.history);
+            let access = &self.cluster.access;
+            let history = &self.history;
             if is_written(&topic_partition) {
                 client += 1;
-                let (access, history) = (access.clone(), history.clone());
-                let (owner, random) = ((client, topic_partition.clone()), self.random.fork());
+                let access = access.clone();
+                let history = history.clone();
+                let owner = (client, topic_partition.clone());
+                let random = self.random.fork();
                 let program = append::produce(access, history, producers.clone(), owner, load, random);
                 self.world.spawn(self.clients, program);
             }
             if topic_partition.topic == LOG_TOPIC || topic_partition.topic == TRIMMED {
                 client += 1;
-                let (access, history) = (access.clone(), history.clone());
-                let (resend_pool, random) = (self.resend_pool.clone(), self.random.fork());
+                let access = access.clone();
+                let history = history.clone();
+                let resend_pool = self.resend_pool.clone();
+                let random = self.random.fork();
                 let owner = (client, topic_partition.clone());
                 let program = resend::resend(access, history, producers.clone(), resend_pool, owner, load, random);
                 self.world.spawn(self.clients, program);
             }
             if topic_partition.topic == LOG_TOPIC {
                 client += 1;
-                let (access, history) = (access.clone(), history.clone());
+                let access = access.clone();
+                let history = history.clone();
                 let program = tail::watch(
                     access,
                     history,
@@ -442,14 +454,18 @@ impl Run {
                 );
                 self.world.spawn(self.clients, program);
                 client += 1;
-                let (access, history) = (self.cluster.access.clone(), self.history.clone());
-                let (owner, random) = ((client, topic_partition.clone()), self.random.fork());
+                let access = self.cluster.access.clone();
+                let history = self.history.clone();
+                let owner = (client, topic_partition.clone());
+                let random = self.random.fork();
                 self.world
                     .spawn(self.clients, no_retry::produce(access, history, producers.clone(), owner, load, random));
             }
             if topic_partition.topic == JOBS {
                 client += 1;
-                let (access, history, random) = (access.clone(), history.clone(), self.random.fork());
+                let access = access.clone();
+                let history = history.clone();
+                let random = self.random.fork();
                 let program = leases::work(access, history, workers.clone(), client, topic_partition.partition, random);
                 self.world.spawn(self.clients, program);
             }
@@ -469,7 +485,8 @@ impl Run {
     /// Starts the clients that change and trim topics.
     fn start_metadata_clients(&mut self, producers: &Stop) {
         let random = self.random.fork();
-        let (access, topic_partitions) = (self.cluster.access.clone(), self.topic_partitions.clone());
+        let access = self.cluster.access.clone();
+        let topic_partitions = self.topic_partitions.clone();
         let node_count = self.cluster.machines.len() as u64;
         let churn = metadata::churn(
             access.clone(),
@@ -492,7 +509,8 @@ impl Run {
             worker.life_count += 1;
             worker.dies_ns = now_ns() + self.random.range(SECOND_NS / 2..WORKER_LIFE_NS);
             let client = u64::from(worker.host.0) * 1_000 + worker.life_count;
-            let (access, history) = (self.cluster.access.clone(), self.history.clone());
+            let access = self.cluster.access.clone();
+            let history = self.history.clone();
             let work = queue::work(access.clone(), history, stop.clone(), client, self.random.fork());
             let random = self.random.fork();
             let follow = self.seen.clone().map(|seen| group::follow(access, seen, stop.clone(), random));
@@ -532,7 +550,8 @@ impl Run {
             .filter(|topic_partition| topic_partition.topic == LOG_TOPIC)
             .cloned()
             .collect();
-        let (access, history) = (self.cluster.access_now(self.faults.joining()), self.history.clone());
+        let access = self.cluster.access_now(self.faults.joining());
+        let history = self.history.clone();
         let in_time = self.run_client(until_ns, async move {
             for topic_partition in &read {
                 tail::read_until_success(&access, &history, LAST_CLIENT, topic_partition).await;
@@ -557,8 +576,9 @@ impl Run {
     /// Resends batches that were acknowledged long ago.
     fn resend_acked(&mut self) {
         let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
-        let (access, history, resend_pool) =
-            (self.cluster.access.clone(), self.history.clone(), self.resend_pool.clone());
+        let access = self.cluster.access.clone();
+        let history = self.history.clone();
+        let resend_pool = self.resend_pool.clone();
         if !self.run_client(until_ns, async move { resend_pool.send_all(&access, &history).await }) {
             self.late("resending old batches timed out");
         }
@@ -567,7 +587,8 @@ impl Run {
     /// Waits until every acknowledged or leased job has a result, and the circuit and consumer group have caught up.
     fn drain(&mut self) {
         let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
-        let (access, history) = (self.cluster.access.clone(), self.history.clone());
+        let access = self.cluster.access.clone();
+        let history = self.history.clone();
         let topic_partitions = self.topic_partitions.clone();
         let in_time = self.run_client(until_ns, async move {
             // Wait for the producers' requests in flight first.
@@ -595,8 +616,9 @@ impl Run {
         if self.seen.is_none() && !self.has_circuit {
             return;
         }
-        let (access, topic_partitions, seen) =
-            (self.cluster.access.clone(), self.topic_partitions.clone(), self.seen.clone());
+        let access = self.cluster.access.clone();
+        let topic_partitions = self.topic_partitions.clone();
+        let seen = self.seen.clone();
         let has_circuit = self.has_circuit;
         let in_time = self.run_client(until_ns, async move {
             let mut log = Vec::new();
@@ -634,7 +656,8 @@ impl Run {
     fn read_finals(&mut self) {
         let until_ns = now_ns() + READY_NS;
         let found: Arc<Mutex<Observations>> = Arc::default();
-        let (access, topic_partitions) = (self.cluster.access.clone(), self.topic_partitions.clone());
+        let access = self.cluster.access.clone();
+        let topic_partitions = self.topic_partitions.clone();
         let nodes: Vec<u64> = self.cluster.members.iter().map(|index| *index as u64 + 1).collect();
         let out = found.clone();
         let in_time = self.run_client(until_ns, async move {
@@ -682,7 +705,8 @@ impl Run {
         let until_ns = now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64;
         let members: Vec<usize> = self.cluster.members.iter().copied().collect();
         self.observations.nodes = members.iter().map(|index| *index as u64 + 1).collect();
-        let (access, topics) = (self.cluster.access.clone(), self.topics.clone());
+        let access = self.cluster.access.clone();
+        let topics = self.topics.clone();
         // A timeout here is reported by `metadata-agrees`.
         self.run_client(until_ns, async move { metadata::list_all(&access, &members, &topics).await });
     }

@@ -122,7 +122,8 @@ pub(crate) fn record_wake() {
 /// Whether such a write happened since the current host last asked. Only then can the kernel have events for its
 /// runtime, so this avoids thousands of useless system calls.
 pub(crate) fn may_be_woken() -> bool {
-    let (mut unseen, number) = (UNSEEN_WAKES.get(), usize::from(host().0));
+    let mut unseen = UNSEEN_WAKES.get();
+    let number = usize::from(host().0);
     let bit = 1 << (number % 64);
     let is_unseen = unseen[number / 64] & bit != 0;
     unseen[number / 64] &= !bit;

@@ -78,7 +78,8 @@ impl World {
         let has_died = Arc::new(AtomicBool::new(false));
         let flag = has_died.clone();
         let mut start = move || -> Program {
-            let (process, flag) = (start(), flag.clone());
+            let process = start();
+            let flag = flag.clone();
             Box::pin(async move {
                 let _output = process.await;
                 flag.store(true, Relaxed);

@@ -281,7 +281,9 @@ impl Session {
             }
             Err(error) => !answered || self.answer(id, Body::Error(error), &[]),
             Ok(_) => {
-                let (shared, out, view) = (self.shared.clone(), self.out.clone(), self.node_view());
+                let shared = self.shared.clone();
+                let out = self.out.clone();
+                let view = self.node_view();
                 self.waiting.spawn(async move {
                     let (answer, batches) = long_poll(&shared, view, &body).await;
                     let _ = out.send(frame(id, answer, &batches)).await;

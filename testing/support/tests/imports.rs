@@ -17,7 +17,8 @@ fn first_segments(tree: &str) -> Vec<String> {
     if !tree.starts_with('{') {
         return vec![first_word(tree)];
     }
-    let (mut segments, mut depth) = (Vec::new(), 0);
+    let mut segments = Vec::new();
+    let mut depth = 0;
     for (index, character) in tree.char_indices() {
         depth += i32::from(character == '{') - i32::from(character == '}');
         match (depth, character) {

@@ -10,8 +10,10 @@ use crate::apply::step::{Action, Step};
 impl Planner<'_> {
     /// Returns the objects to delete, and notes those that are kept although the files do not have them.
     pub(super) fn choose_deletions(&mut self, prune: bool) -> Vec<Id> {
-        let (wanted, current) = (&self.files.objects, &self.tenant.objects);
-        let (declared, companions) = (wanted.ids(), wanted.companions(current));
+        let wanted = &self.files.objects;
+        let current = &self.tenant.objects;
+        let declared = wanted.ids();
+        let companions = wanted.companions(current);
         let journals = &self.tenant.journals;
         let is_replayed = |name: &str| journals.values().any(|source| source == name);
         let is_implied = |name: &str| {
@@ -93,7 +95,8 @@ impl Planner<'_> {
 
     /// Warns of each remaining topic that loses its enforcing policy.
     pub(super) fn warn_of_unchecked_topics(&mut self, deleted: &[Id]) {
-        let (wanted, current) = (&self.files.objects, &self.tenant.objects);
+        let wanted = &self.files.objects;
+        let current = &self.tenant.objects;
         let before: Vec<_> = current.bindings.values().filter(|binding| !binding.shadow).collect();
         let kept = before.iter().copied().filter(|binding| !deleted.contains(&Id::of_binding(binding)));
         let after: Vec<_> = kept.chain(wanted.bindings.values().filter(|binding| !binding.shadow)).collect();

@@ -29,9 +29,11 @@ impl Planner<'_> {
 
     /// Follows the declared topics, because it creates an artifacts topic for a queue that has none.
     pub(super) fn large_payloads(&mut self) -> Result<(), Error> {
-        let (wanted, tenant) = (&self.files.objects.topics, self.tenant);
+        let wanted = &self.files.objects.topics;
+        let tenant = self.tenant;
         for (name, topic) in wanted {
-            let (large_payloads, step_count) = (topic.queue.large_payloads, self.plan.steps.len());
+            let large_payloads = topic.queue.large_payloads;
+            let step_count = self.plan.steps.len();
             self.queue(name, wire::QueueSettingsChange { large_payloads, ..Default::default() })?;
             let artifacts = artifacts_topic_of(name);
             let mut all = wanted.values().chain(tenant.objects.topics.values());
@@ -69,7 +71,8 @@ impl Planner<'_> {
 
     /// A schedule that is not in the files is pruned with its topic, or if the topic declares its schedules.
     pub(super) fn delete_schedules(&mut self, deleted: &[Id], prune: bool) -> Result<(), Error> {
-        let (wanted, tenant) = (&self.files.objects.topics, self.tenant);
+        let wanted = &self.files.objects.topics;
+        let tenant = self.tenant;
         if let Some(denied) = tenant.denied.get(&Kind::Schedule) {
             let is_queue =
                 |id: &&Id| id.kind == Kind::Topic && is(&tenant.objects.topics[&id.name].config, TopicClass::Jobs);

@@ -12,7 +12,8 @@ use crate::key_order::{GroupsAtRisk, moved_keys_warning, paused_edge_warning, qu
 impl Planner<'_> {
     /// Plans the declared topics whose names are selected.
     pub(super) async fn topics(&mut self, is_selected: fn(&str) -> bool) -> Result<(), Error> {
-        let (wanted, current) = (&self.files.objects, &self.tenant.objects);
+        let wanted = &self.files.objects;
+        let current = &self.tenant.objects;
         let mut topics: Vec<_> = wanted.topics.values().filter(|topic| is_selected(&topic.config.name)).collect();
         let companions = wanted.companions(current);
         let is_outcomes = |topic: &Topic| is(&topic.config, TopicClass::Results) || is(&topic.config, TopicClass::Dead);
@@ -103,7 +104,8 @@ impl Planner<'_> {
         let declared = wanted.queue;
         let mut wanted =
             Topic { budget: current.budget, queue: current.queue, strict_retention: None, ..wanted.clone() };
-        let (old, new) = (&current.config, &mut wanted.config);
+        let old = &current.config;
+        let new = &mut wanted.config;
         new.replication = old.replication;
         if new.partitions == 0 {
             new.partitions = old.partitions;
@@ -267,7 +269,8 @@ impl Planner<'_> {
         let fields = |strict_retention| write::topic(&Topic { strict_retention, ..topic.clone() });
         let request =
             wire::AlterTopicRequest { topic: name.to_owned(), strict_retention: wanted, ..Default::default() };
-        let (id, action) = (Id::new(Kind::Topic, name), Action::AlterTopic(request));
+        let id = Id::new(Kind::Topic, name);
+        let action = Action::AlterTopic(request);
         let count = self.plan.steps.len();
         self.push_if_changed(Step::new(id, action, Some(fields(current)), fields(wanted)))?;
         // If the step before alters the same topic, one request makes both changes.
@@ -284,7 +287,8 @@ impl Planner<'_> {
     }
 
     fn budget(&mut self, wanted: &Topic) -> Result<(), Error> {
-        let (name, limits) = (&wanted.config.name, wanted.budget);
+        let name = &wanted.config.name;
+        let limits = wanted.budget;
         let current = self.tenant.objects.topics.get(name).map(|topic| topic.budget).unwrap_or_default();
         let after = wire::Budget {
             runs: limits.runs.or(current.runs),

@@ -21,7 +21,8 @@ impl Merger {
     /// Its records cannot be read.
     pub(super) fn add(&mut self, batch: Batch) -> Result<Vec<Batch>, DecodeError> {
         let header = &batch.header;
-        let (size, count) = (header.records_size_plain as usize, header.record_count);
+        let size = header.records_size_plain as usize;
+        let count = header.record_count;
         let has_room =
             self.records.size() + size <= SIZE_MAX && self.records.record_count() + count <= RECORD_COUNT_MAX;
         let mut ready = Vec::new();
@@ -55,7 +56,8 @@ mod tests {
         for number in numbers {
             let mut payload = number.to_le_bytes().to_vec();
             payload.resize(size, 7);
-            let (extension, headers) = (vec![8, 1].into(), vec![("traceparent".into(), "x".into())]);
+            let extension = vec![8, 1].into();
+            let headers = vec![("traceparent".into(), "x".into())];
             builder.push(&Record { payload: payload.into(), extension, headers, ..Record::default() }).unwrap();
         }
         builder.build(compression, None)

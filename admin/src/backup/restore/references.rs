@@ -144,7 +144,8 @@ impl References<'_> {
     }
 
     async fn link_artifacts(&mut self, record: &mut Record) -> Result<(), Error> {
-        let (mut kept, mut lost) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut lost = Vec::new();
         for name in named_artifacts(headers(record)).unwrap_or_default() {
             let old = name.to_string();
             if self.has(&name) {

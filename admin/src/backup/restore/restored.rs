@@ -70,8 +70,10 @@ impl<'a> Restored<'a> {
     /// Catches up with a partition that is known to have `acknowledged` events of the backup. Returns `false` at the first
     /// event that neither the restore nor the broker has written.
     pub(super) async fn read(&mut self, client: &Client, partition: u32, acknowledged: u64) -> Result<bool, Error> {
-        let (topic, written) = (TopicClient::new(client, &self.topic), &mut self.partitions[partition as usize]);
-        let (end, added) = (topic.end(partition).await?, acknowledged - written.count);
+        let topic = TopicClient::new(client, &self.topic);
+        let written = &mut self.partitions[partition as usize];
+        let end = topic.end(partition).await?;
+        let added = acknowledged - written.count;
         if end == written.end + added {
             written.add(written.count, written.end, added);
             return Ok(true);

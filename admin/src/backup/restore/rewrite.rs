@@ -48,9 +48,11 @@ impl<'a> Rewriter<'a> {
         if stamps.is_none() && !self.is_queue && append_time_ms.is_none() {
             return Ok(vec![batch]);
         }
-        let (mut rewritten, mut is_changed) = (Vec::new(), false);
+        let mut rewritten = Vec::new();
+        let mut is_changed = false;
         let read = records::<DecodeError>(&batch, |index, original| {
-            let (offset, mut record) = (header.base_offset.0 + u64::from(index), original.to_record());
+            let offset = header.base_offset.0 + u64::from(index);
+            let mut record = original.to_record();
             let stamp = stamps.as_ref().and_then(|stamps| stamps.at(index.into()));
             self.rewrite_record(&mut record, offset, header.time_ms, stamp);
             is_changed |= !original.headers().eq(record.headers.iter().map(|(name, value)| (&**name, &**value)));
@@ -67,7 +69,8 @@ impl<'a> Rewriter<'a> {
         }
         let limit = if self.is_queue { RecordLimit::DEFAULT } else { RecordLimit::LARGEST };
         // Longer headers can push a full batch over its limit.
-        let (mut batches, mut builder) = (Vec::new(), BatchBuilder::new());
+        let mut batches = Vec::new();
+        let mut builder = BatchBuilder::new();
         for (offset, record) in rewritten {
             if builder.record_count() > 0 && !builder.fits(&record) {
                 batches.push(std::mem::take(&mut builder).build(header.compression, None));
@@ -99,7 +102,9 @@ impl<'a> Rewriter<'a> {
 
     fn rewrite_job(&mut self, record: &mut Record, offset: u64, time_ms: u64, stamp: Option<&JobStamp>) {
         let origin = stamp.and_then(|stamp| stamp.origin.as_ref());
-        let (mut has_due, mut has_expiry, mut has_fairness_key) = (false, false, false);
+        let mut has_due = false;
+        let mut has_expiry = false;
+        let mut has_fairness_key = false;
         for spec in record.headers.iter().filter_map(|(name, _)| JobOptionSpec::of(name)) {
             match spec.option {
                 JobOption::Delay | JobOption::Due => has_due = true,

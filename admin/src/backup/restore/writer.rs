@@ -34,16 +34,20 @@ type Pieces<'a> = Box<dyn Iterator<Item = Result<(u64, Piece), Error>> + Send + 
 
 /// The rewritten events of `saved`, without the first `present`.
 pub(super) fn pieces<'a>(dir: &'a Path, saved: &'a Partition, is_queue: bool, present: u64) -> Pieces<'a> {
-    let (first, mut rewriter) = (saved.first_offset(), Rewriter::new(saved, is_queue));
+    let first = saved.first_offset();
+    let mut rewriter = Rewriter::new(saved, is_queue);
     // How a job is rewritten depends on the jobs before it.
     let skipped = saved.segments.partition_point(|segment| !is_queue && segment.end_offset <= first + present);
     let mut split = move |batch: Batch| {
         let failed = |problem: String| Error::failed(problem).at(format_args!("partition {}", saved.partition));
-        let (mut sequence, mut pieces) = (batch.header.base_offset.0 - first, Vec::new());
+        let mut sequence = batch.header.base_offset.0 - first;
+        let mut pieces = Vec::new();
         let may_have_references = is_queue || !batch.stamps.is_empty();
         for batch in rewriter.rewrite(batch).map_err(failed)? {
-            let (end, compression) = (sequence + u64::from(batch.header.record_count), batch.header.compression);
-            let (mut all, mut is_split) = (Vec::new(), (sequence + 1..end).contains(&present));
+            let end = sequence + u64::from(batch.header.record_count);
+            let compression = batch.header.compression;
+            let mut all = Vec::new();
+            let mut is_split = (sequence + 1..end).contains(&present);
             if may_have_references || is_split {
                 let read = records::<DecodeError>(&batch, |_, record| {
                     is_split |= record.headers().any(is_reference);
@@ -84,13 +88,15 @@ impl<'a> PartitionWriter<'a> {
     ) -> Result<Self, Error> {
         let start = TopicClient::new(references.client, &references.target.topic).start(saved.partition).await?;
         let next = references.target.count(saved.partition);
-        let (pieces, merger) = (pieces(references.dir, saved, references.is_queue(), next), Merger::default());
+        let pieces = pieces(references.dir, saved, references.is_queue(), next);
+        let merger = Merger::default();
         Ok(Self { saved, pieces, blocked: None, merger, start, next, in_flight: VecDeque::new(), progress })
     }
 
     /// Writes up to the first job that refers to one that is not acknowledged yet. Returns the number of events written.
     pub(super) async fn advance(&mut self, references: &mut References<'_>) -> Result<u64, Error> {
-        let (partition, before) = (self.saved.partition, self.next);
+        let partition = self.saved.partition;
+        let before = self.next;
         let location = format!("{}/{partition}", references.target.topic.topic);
         while let Some((sequence, piece)) = self.blocked.take().map(Ok).or_else(|| self.pieces.next()).transpose()? {
             let failed = |error: DecodeError| Error::failed(error).at(format_args!("{location}, event {sequence}"));
@@ -122,7 +128,8 @@ impl<'a> PartitionWriter<'a> {
 
     /// Checks that the partition is complete, and cancels the jobs that were cancelled in the backup. Idempotent.
     pub(super) async fn finish(self, references: &References<'_>) -> Result<(), Error> {
-        let (target, partition) = (&references.target, self.saved.partition);
+        let target = &references.target;
+        let partition = self.saved.partition;
         let topic = TopicClient::new(references.client, &target.topic);
         let failed = |problem: String| Err(Error::failed(problem).at(topic.location(partition)));
         if let Some((sequence, _)) = self.blocked {
@@ -155,10 +162,12 @@ impl<'a> PartitionWriter<'a> {
         (header.producer_id, header.producer_epoch, header.base_sequence) = (target.producer_id, 0, self.next);
         (header.time_ms, header.base_offset, header.chain) = (0, Offset(0), 0);
         (header.term, header.index) = (Term(0), RaftIndex(0));
-        let (count, mut encoded) = (header.record_count, BytesMut::new());
+        let count = header.record_count;
+        let mut encoded = BytesMut::new();
         batch.encode_into(&mut encoded);
         self.next += u64::from(count);
-        let (topic, partition) = (target.topic.topic.clone(), self.saved.partition);
+        let topic = target.topic.topic.clone();
+        let partition = self.saved.partition;
         let produce = wire::Produce { topic, partition, partitioner: target.topic.partitioner, ..Default::default() };
         self.in_flight.push_back((count, client.submit(produce, encoded.freeze()).await?));
         Ok(())

@@ -44,11 +44,14 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(protos)?;
     let file_type = pool.get_message_by_name("cel.expr.conformance.test.SimpleTestFile").ok_or("no SimpleTestFile")?;
 
-    let (mut passed, mut failed, mut skipped) = (0, 0, BTreeMap::<SkipReason, usize>::new());
+    let mut passed = 0;
+    let mut failed = 0;
+    let mut skipped = BTreeMap::<SkipReason, usize>::new();
     for name in FILES {
         let path = checkout.join("tests/simple/testdata").join(name).with_extension("textproto");
         let file = DynamicMessage::parse_text_format(file_type.clone(), &fs::read_to_string(path)?)?;
-        let (mut passed_here, mut total) = (0, 0);
+        let mut passed_here = 0;
+        let mut total = 0;
         for (section, case) in values::messages(&file, "section").flat_map(|section| {
             let name = values::text(&section, "name");
             values::messages(&section, "test").map(move |case| (name.clone(), case)).collect::<Vec<_>>()

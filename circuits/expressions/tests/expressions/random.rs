@@ -70,7 +70,8 @@ fn run(source: &str, payload: &str) -> String {
 
 #[test]
 fn random_expressions_are_deterministic() {
-    let (seed, count) = (setting("EXPRESSION_SEED", 1), setting("EXPRESSION_CASES", 2_000));
+    let seed = setting("EXPRESSION_SEED", 1);
+    let count = setting("EXPRESSION_CASES", 2_000);
     println!("EXPRESSION_SEED={seed} EXPRESSION_CASES={count}");
     let rounds = move || {
         let mut random = Random(seed);

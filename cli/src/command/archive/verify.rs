@@ -106,7 +106,8 @@ pub(super) async fn verify(
         if let Some(check) = &check {
             output::line(format_args!("all kept backups: {}", check_summary(check)))?;
         }
-        let (time, objects) = (format_time(backup.time_ms), output::counted(object_count, "intact object"));
+        let time = format_time(backup.time_ms);
+        let objects = output::counted(object_count, "intact object");
         output::line(format_args!(
             "backup {} of {time} in {}: {objects}, {}",
             backup.number,

@@ -47,7 +47,8 @@ pub async fn put(args: PutArgs) -> Result<(), Failure> {
     };
     attach_to_result_if_in_job(&artifact)?;
     if args.json {
-        let (name, digest) = (artifact.to_string(), artifact.sha256());
+        let name = artifact.to_string();
+        let digest = artifact.sha256();
         return output::json(&json!({ "artifact": name, "sha256": digest, "time_ms": artifact.time_ms }));
     }
     output::line(artifact)
@@ -55,7 +56,8 @@ pub async fn put(args: PutArgs) -> Result<(), Failure> {
 
 async fn from_input(client: &Client, topic: &str) -> Result<Artifact, Failure> {
     let mut writer = client.artifact_writer(topic).await?;
-    let (mut input, mut bytes) = (tokio::io::stdin(), vec![0; READ_SIZE]);
+    let mut input = tokio::io::stdin();
+    let mut bytes = vec![0; READ_SIZE];
     loop {
         let size = input.read(&mut bytes).await;
         match size.map_err(|error| Failure::failed(error).at("standard input"))? {

@@ -38,7 +38,8 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
 }
 
 fn row(spec: &wire::EdgeSpec, edge: &wire::EdgeStatus) -> Vec<String> {
-    let (from, to) = (spec.from.clone(), spec.to.clone());
+    let from = spec.from.clone();
+    let to = spec.to.clone();
     if !spec.operator.is_empty() {
         let live = edge.operators.iter().filter(|operator| operator.live).count();
         let state = format!("{live} {} running", spec.operator);

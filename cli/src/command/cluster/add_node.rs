@@ -52,8 +52,8 @@ pub async fn add_node(args: AddNodeArgs) -> Result<(), Failure> {
         };
         watch(&mut control, join_progress).await?;
     }
-    let (text, unchanged) =
-        (format!("node {node} is in the cluster"), format!("node {node} is already in the cluster"));
+    let text = format!("node {node} is in the cluster");
+    let unchanged = format!("node {node} is already in the cluster");
     print_change(&common, changed, json!({ "node": node, "added": true }), &text, &unchanged)?;
     if !common.json {
         eprintln!("arqon: to move existing data to new nodes, run `arqon cluster rebalance` after adding the last one");

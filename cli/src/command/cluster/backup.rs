@@ -53,7 +53,8 @@ pub(crate) fn read_key(key_file: Option<PathBuf>) -> Result<Option<BackupKey>, F
 pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     let mut stores = args.store.stores();
     stores.settings.kms_key_id = args.kms_key_id;
-    let (key, archive) = (read_key(args.key_file)?, Archive::new(stores.open(&args.to)?));
+    let key = read_key(args.key_file)?;
+    let archive = Archive::new(stores.open(&args.to)?);
     let copier = Copier { control: (*args.common.connect.control().await?).clone(), archive };
     let listed = copier.metadata().await?.manifest.unwrap_or_default();
     let archive_id = rand::random::<u64>().max(1);
@@ -85,7 +86,8 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
         eprintln!("warning: unused objects of the earlier attempt remain: {error}");
     }
 
-    let (url, count) = (copier.archive.url(), manifest.partitions.len());
+    let url = copier.archive.url();
+    let count = manifest.partitions.len();
     let size_of = |object: &Option<wire::ArchiveObject>| object.as_ref().map_or(0, |object| object.size);
     let entries = manifest.partitions.iter().flat_map(|it| &it.index).map(|index| extents::size(&index.extents));
     let checkpoints = manifest.partitions.iter().map(|it| size_of(&it.checkpoint));
@@ -96,7 +98,8 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
             &json!({ "url": url, "time_ms": manifest.time_ms, "partitions": count, "bytes": size, "encrypted": encrypted }),
         );
     }
-    let (partitions, time) = (output::counted(count, "partition"), format_time(manifest.time_ms));
+    let partitions = output::counted(count, "partition");
+    let time = format_time(manifest.time_ms);
     output::line(format_args!("backed up {partitions} ({}) to {url}, as of {time}", HumanBytes(size)))
 }
 
@@ -142,7 +145,8 @@ impl Copier {
     }
 
     async fn copy_checkpoint(&self, partition: PartitionBackup) -> Result<PartitionBackup, Failure> {
-        let (mut bytes, mut index) = (BytesMut::new(), 0);
+        let mut bytes = BytesMut::new();
+        let mut index = 0;
         loop {
             let part = self
                 .read(&partition, Step::Checkpoint(wire::CheckpointPart { index, position: bytes.len() as u64 }))
@@ -159,7 +163,10 @@ impl Copier {
     /// Copies the retained entries through `last`.
     async fn copy_entries(&self, mut partition: PartitionBackup, last: u64) -> Result<PartitionBackup, Failure> {
         let needed_index = extents::needed_index(&partition);
-        let (mut copied, mut entries, mut size, mut first) = (Vec::new(), Vec::new(), 0, 0);
+        let mut copied = Vec::new();
+        let mut entries = Vec::new();
+        let mut size = 0;
+        let mut first = 0;
         while first <= last {
             let BackupPart { mut data, log_start, .. } =
                 self.read(&partition, Step::Entries(wire::EntryRange { first, last })).await?;

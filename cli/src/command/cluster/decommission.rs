@@ -33,8 +33,8 @@ pub async fn decommission(args: DecommissionArgs) -> Result<(), Failure> {
     let request = control.request(wire::DrainNodeRequest { node, cancel });
     control.client().drain_node(request).await?;
     if cancel {
-        let (text, unchanged) =
-            (format!("cancelled the decommission of node {node}"), format!("node {node} is not being decommissioned"));
+        let text = format!("cancelled the decommission of node {node}");
+        let unchanged = format!("node {node} is not being decommissioned");
         return print_change(&common, changed, json!({ "node": node, "leaving": false }), &text, &unchanged);
     }
     if !wait.detach {

@@ -37,7 +37,8 @@ pub async fn release_retention(args: ReleaseArgs) -> Result<(), Failure> {
     let mut control = args.common.connect.control().await?;
     let request = control.request(wire::ClusterStatusRequest {});
     let status = control.client().cluster_status(request).await?.into_inner();
-    let (mut expiry, mut summary) = (Expiry::default(), NOT_HELD.to_owned());
+    let mut expiry = Expiry::default();
+    let mut summary = NOT_HELD.to_owned();
     if let Some(hold) = status.restore_hold {
         expiry = Expiry::find(&mut control, &args.common.connect.connect.lazy_client()?).await?;
         summary = format!("The backup is from {}.\n{}", format_time(hold.backup_time_ms), expiry.summary());

@@ -64,7 +64,8 @@ enum StaleChoice {
 /// The configuration or the backup is unusable, or the data directory or the new archive is in use.
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let (key, before_ms) = (super::backup::read_key(args.key_file)?, args.before.map_or(u64::MAX, since_epoch));
+    let key = super::backup::read_key(args.key_file)?;
+    let before_ms = args.before.map_or(u64::MAX, since_epoch);
     let if_stale = match args.if_stale {
         None => IfStale::Refuse,
         Some(StaleChoice::Earlier) => IfStale::Earlier,
@@ -135,8 +136,8 @@ pub(crate) fn document(restored: &ClusterBackup) -> Value {
 }
 
 pub(crate) fn show(restored: &ClusterBackup) -> Result<(), Failure> {
-    let (record, source) =
-        (restored.restored.clone().unwrap_or_default(), restored.sources.first().map_or("", String::as_str));
+    let record = restored.restored.clone().unwrap_or_default();
+    let source = restored.sources.first().map_or("", String::as_str);
     output::line(format_args!(
         "restored backup {} of {} from {source}",
         record.backup_number,

@@ -44,9 +44,11 @@ pub struct RetryArgs {
 /// safe to run the command again.
 pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let (letters, client) = (entry::listed(&mut control, &args.topic).await?, args.connect.client().await?);
+    let letters = entry::listed(&mut control, &args.topic).await?;
+    let client = args.connect.client().await?;
     let may_fire = retry && client.describe_topic(&args.topic).await?.exclusive;
-    let (mut positions, mut causes) = (Vec::new(), Vec::new());
+    let mut positions = Vec::new();
+    let mut causes = Vec::new();
     let chosen = args.selection.read(&client, letters, false, |dead_letter| {
         positions.push((dead_letter.0.partition, dead_letter.0.offset));
         causes.extend(may_fire.then_some(dead_letter.0.cause));
@@ -54,7 +56,9 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
     });
     chosen.await?;
     let mut have_fired = client.may_have_fired(&args.topic, &causes).await?.into_iter();
-    let (mut selected, mut count, mut fired) = (BTreeMap::<u32, Vec<u64>>::new(), 0_u64, 0);
+    let mut selected = BTreeMap::<u32, Vec<u64>>::new();
+    let mut count = 0_u64;
+    let mut fired = 0;
     for (partition, offset) in positions {
         let has_fired = have_fired.next() == Some(true);
         fired += u64::from(has_fired);

@@ -31,7 +31,8 @@ pub struct ListArgs {
 /// The topic is not a jobs topic, or the cluster is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let (letters, client) = (entry::listed(&mut control, &args.topic).await?, args.connect.client().await?);
+    let letters = entry::listed(&mut control, &args.topic).await?;
+    let client = args.connect.client().await?;
     let mut rows = Vec::new();
     let listed = args.selection.read(&client, letters, args.json, |dead_letter| {
         if args.json {

@@ -178,7 +178,8 @@ impl Traffic {
                         .at("reading results"));
                 }
                 Err(_) => {
-                    let (seen, seconds) = (*self.seen.borrow(), STALL_TIMEOUT.as_secs());
+                    let seen = *self.seen.borrow();
+                    let seconds = STALL_TIMEOUT.as_secs();
                     let published = self.published;
                     return Err(Failure::failed(format!(
                         "no result arrived for {seconds} s; {seen} of {published} jobs have one"

@@ -186,7 +186,8 @@ impl Verification {
     }
 
     fn check_results(&mut self, replica: &Replica, job_count: usize, pictures: &Pictures) {
-        let (mut failed, mut redelivered) = (BTreeSet::new(), BTreeSet::new());
+        let mut failed = BTreeSet::new();
+        let mut redelivered = BTreeSet::new();
         for result in &replica.results {
             let Some(index) = result.job_index().filter(|index| *index < job_count) else { continue };
             if result.attempt > 1 {

@@ -41,7 +41,8 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         Some(positions) => positions,
         None if silent.is_empty() => return Err(unknown(groups.into_keys().collect())),
         None => {
-            let (topic, group) = (&args.topic, &args.group);
+            let topic = &args.topic;
+            let group = &args.group;
             let problem = format!("cannot determine whether {topic} has a group {group:?}");
             return Err(Failure::failed(format!("{problem}: no leader responded for partitions {silent:?}")));
         }

@@ -94,7 +94,8 @@ impl Target {
     }
 
     fn of_settings(settings: Settings) -> Result<Self, String> {
-        let (mut address, uses_tls) = (settings.address, settings.uses_tls());
+        let mut address = settings.address;
+        let uses_tls = settings.uses_tls();
         if address.ip().is_unspecified() {
             address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
         }

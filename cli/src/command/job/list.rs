@@ -42,7 +42,8 @@ pub struct ListArgs {
 /// # Errors
 /// The filter is invalid, the topic is not a jobs topic, or the cluster is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
-    let (topic, filter) = (&args.topic, args.filter.filter()?);
+    let topic = &args.topic;
+    let filter = args.filter.filter()?;
     let client = args.connect.client().await?;
     let cursor = args.cursor.as_deref();
     let listed = match args.pipeline {

@@ -56,7 +56,8 @@ pub async fn logs(args: LogsArgs) -> Result<(), Failure> {
             Ok(Some(report)) => {
                 let current = Some((report.group.clone(), report.delivery));
                 if std::mem::replace(&mut delivery, current) != delivery {
-                    let (worker, time) = (escaped(&report.worker), format_time(report.time_ms));
+                    let worker = escaped(&report.worker);
+                    let time = format_time(report.time_ms);
                     eprintln!("--- attempt {} by {worker} of group {}, {time}", report.attempt, report.group);
                 }
                 print_text(report).await?;

@@ -50,7 +50,8 @@ pub fn dump(args: &DumpArgs) -> Result<(), Failure> {
     if let (Some(group), []) = (args.group, logs.as_slice()) {
         return Err(Failure::failed(format!("{}: there is no log of group {group}", args.dir.dir.display())));
     }
-    let (json, left) = (args.dir.json, args.limit.unwrap_or(u64::MAX));
+    let json = args.dir.json;
+    let left = args.limit.unwrap_or(u64::MAX);
     let mut printer = Printer { json, from: args.from.unwrap_or(0), left };
     let mut corruption_count = 0;
     for log in logs {

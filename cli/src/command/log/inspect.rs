@@ -63,7 +63,8 @@ pub fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     if !json {
         output::line(format_args!("node {node} of cluster {cluster}, {} logs", inspection.logs.len()))?;
     }
-    let (mut logs, mut corruption_count) = (Vec::new(), 0);
+    let mut logs = Vec::new();
+    let mut corruption_count = 0;
     for log in &inspection.logs {
         let mut totals: Vec<_> = log.segments.iter().map(|_| Totals::default()).collect();
         let check = log.check(|number, batch| {

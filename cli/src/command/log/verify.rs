@@ -13,8 +13,11 @@ use crate::{Failure, output};
 /// The directory is not a node's data directory, or acknowledged data in it is corrupt.
 pub fn verify(args: &DirArgs) -> Result<(), Failure> {
     let (cluster, node, inspection) = open(args)?;
-    let (mut batches, mut records, mut bytes) = (0, 0, 0);
-    let (mut damage, mut tails) = (Vec::new(), Vec::new());
+    let mut batches = 0;
+    let mut records = 0;
+    let mut bytes = 0;
+    let mut damage = Vec::new();
+    let mut tails = Vec::new();
     for log in &inspection.logs {
         let check = log.check(|_, _| ControlFlow::Continue(()));
         batches += check.batch_count;

@@ -125,7 +125,8 @@ fn warn_unless_enforced(require_approval: bool) {
 /// # Errors
 /// The version lacks a requirement of production, or the control plane is unreachable or rejects the request.
 pub async fn approve(args: ApproveArgs) -> Result<(), Failure> {
-    let (name, mut control) = (&args.operator, args.connect.control().await?);
+    let name = &args.operator;
+    let mut control = args.connect.control().await?;
     let (before, require_approval) = look_up(&mut control, name).await?;
     let stage = match args.stage {
         ApprovedStage::Staging => Stage::Staging,
@@ -162,7 +163,8 @@ pub async fn approve(args: ApproveArgs) -> Result<(), Failure> {
 /// # Errors
 /// The version has no record, or the control plane is unreachable or rejects the request.
 pub async fn withdraw(args: WithdrawArgs) -> Result<(), Failure> {
-    let (name, mut control) = (&args.operator, args.connect.control().await?);
+    let name = &args.operator;
+    let mut control = args.connect.control().await?;
     let (before, require_approval) = look_up(&mut control, name).await?;
     if before.is_none() && !args.forget {
         return Err(Failure::failed(format!("{name} has no record; `arqon operator describe` lists the versions")));

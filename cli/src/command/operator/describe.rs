@@ -44,7 +44,8 @@ fn parse_selection(text: &str) -> Result<String, String> {
 /// # Errors
 /// The named type or version is unknown, or the cluster is unreachable or rejects a request.
 pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
-    let (client, mut control) = (args.connect.client().await?, args.connect.control().await?);
+    let client = args.connect.client().await?;
+    let mut control = args.connect.control().await?;
     let selection = args.operator.as_deref().unwrap_or_default();
     let (operator_type, version) = selection.split_once('@').unwrap_or((selection, ""));
     let since_ms = millis(args.since.duration_since(UNIX_EPOCH).unwrap_or_default());
@@ -96,7 +97,9 @@ fn row(report: &VersionReport) -> Vec<String> {
 }
 
 fn print_record(VersionReport { record, figures, .. }: &VersionReport) -> Result<(), Failure> {
-    let (stage, subject, time) = (record.stage().name(), &record.changed_by, format_time(record.changed_ms));
+    let stage = record.stage().name();
+    let subject = &record.changed_by;
+    let time = format_time(record.changed_ms);
     let OutcomeCounts { succeeded, failed, open, unknown, handovers, .. } = figures.outcomes();
     let outcomes = format!("{succeeded} succeeded, {failed} failed, {open} open, {unknown} unknown");
     let lines = [

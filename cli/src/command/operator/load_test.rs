@@ -76,13 +76,16 @@ pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     check_schema(&schema).map_err(Failure::usage)?;
     let payloads = args.jobs.as_deref().map(read_samples).transpose()?;
     let samples = payloads.map(|payloads| Samples { payloads, schema, is_forced: args.samples_only });
-    let (client, mut control) = (args.connect.client().await?, args.connect.control().await?);
+    let client = args.connect.client().await?;
+    let mut control = args.connect.control().await?;
     // An empty change shows whether the record could be stored.
     change_version(&mut control, args.operator.change()).await?;
     let topic = wait_for_queue(&args, &mut control).await?;
     // Scripts for 0.4.0, which had no named apps, expect a test with handovers to be recorded.
     let allows_handovers = args.step_only || !is_part_of_app(&args.operator, &mut control).await?;
-    let (operator, job_count, rate) = (args.operator.clone(), args.count, args.rate.unwrap_or(0));
+    let operator = args.operator.clone();
+    let job_count = args.count;
+    let rate = args.rate.unwrap_or(0);
     let options = LoadTestOptions { operator, topic, job_count, rate, samples };
     let run = LoadTestRun::plan(&client, options, &progress::warn).await?;
 
@@ -120,7 +123,8 @@ async fn is_part_of_app(name: &VersionName, control: &mut Control) -> Result<boo
 /// The non-blank lines of a text file.
 fn read_samples(path: &Path) -> Result<Vec<Bytes>, Failure> {
     let invalid = |problem: String| Failure::usage(problem).at(format_args!("--jobs {}", path.display()));
-    let (mut bytes, size_max) = (Vec::new(), limits::SAMPLES_SIZE_MAX);
+    let mut bytes = Vec::new();
+    let size_max = limits::SAMPLES_SIZE_MAX;
     let read = File::open(path).and_then(|file| file.take(size_max as u64 + 1).read_to_end(&mut bytes));
     if read.map_err(|error| files::file_failed(path, &error))? > size_max {
         return Err(invalid(format!(
@@ -142,7 +146,8 @@ fn read_samples(path: &Path) -> Result<Vec<Bytes>, Failure> {
 
 /// Waits for a worker, which a deployment may have started just now, and returns its queue.
 async fn wait_for_queue(args: &LoadTestArgs, control: &mut Control) -> Result<String, Failure> {
-    let (started, mut is_reported) = (Instant::now(), false);
+    let started = Instant::now();
+    let mut is_reported = false;
     loop {
         match find_queue(control, &args.operator, args.topic.as_deref()).await? {
             WorkerSearch::Found(topic) => return Ok(topic),
@@ -172,7 +177,8 @@ async fn finish(
     let kind = if run.has_past_jobs() { "past job" } else { "sample job" };
     let offset_count = || replay.spec.ranges.iter().map(|range| range.end - range.first).sum();
     let job_count = replay.job_count().unwrap_or_else(offset_count);
-    let (jobs, source) = (output::counted(job_count, kind), &replay.spec.source);
+    let jobs = output::counted(job_count, kind);
+    let source = &replay.spec.source;
     eprintln!("arqon: running {jobs} of {source} on {}, without effects", args.operator);
     let timed_out = |_| {
         let limit = format_duration(args.timeout);
@@ -192,7 +198,9 @@ async fn follow(
     job_count: u64,
 ) -> Result<(Replay, u32), Failure> {
     let bar = progress::bar(job_count, "jobs").with_finish(indicatif::ProgressFinish::AndClear);
-    let (mut worker_count, mut served_at, mut reported_at) = (1, Instant::now(), Instant::now());
+    let mut worker_count = 1;
+    let mut served_at = Instant::now();
+    let mut reported_at = Instant::now();
     while !replay.has_ended() {
         worker_count = worker_count.max(replay.worker_count.unwrap_or(0));
         match waiting_reason(&replay, &[]) {
@@ -234,7 +242,8 @@ async fn record(
     allows_handovers: bool,
 ) -> Result<(), Failure> {
     let Measured { record: test, first_error } = measured;
-    let (summary, has_successes) = (load_test_text(&test), test.succeeded_count() > 0);
+    let summary = load_test_text(&test);
+    let has_successes = test.succeeded_count() > 0;
     if let Some(error) = first_error {
         eprintln!("arqon: a job failed with {:?}", error.chars().take(500).collect::<String>());
     }

@@ -70,7 +70,8 @@ pub async fn add(args: AddArgs) -> Result<(), Failure> {
     if !changed {
         return change::unchanged(format_args!("{name} already has this module and these settings"));
     }
-    let (verb, input) = (if before.name.is_empty() { "added" } else { "replaced" }, input_name(&added));
+    let verb = if before.name.is_empty() { "added" } else { "replaced" };
+    let input = input_name(&added);
     let bound = listed.bindings.iter().filter(|binding| binding.policy == name);
     let next = match bound.map(|binding| binding.pattern.as_str()).collect::<Vec<_>>().as_slice() {
         [] => format!("attach it to a topic with `arqon overseer bind {name} TOPIC`"),

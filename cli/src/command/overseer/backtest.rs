@@ -172,7 +172,8 @@ impl Report {
         for example in &self.examples {
             let reasons = example["reasons"].as_array().into_iter().flatten().filter_map(Value::as_str);
             let reasons: Vec<_> = reasons.collect();
-            let (partition, offset) = (&example["partition"], &example["offset"]);
+            let partition = &example["partition"];
+            let offset = &example["offset"];
             let verdict = example["verdict"].as_str().unwrap_or_default();
             output::line(format_args!("{partition}/{offset}  {verdict}  {}", reasons.join("; ")))?;
         }

@@ -44,7 +44,8 @@ pub fn check(args: &CheckArgs) -> Result<(), Failure> {
         Ok(Err(error)) if error.is_engine_failure() => return Err(Failure::failed(error)),
         loaded => loaded.and_then(|loaded| loaded.map_err(|unusable| unusable.to_string())),
     };
-    let (mut counts, mut payload_count) = ([0_usize; 4], 0_usize);
+    let mut counts = [0_usize; 4];
+    let mut payload_count = 0_usize;
     for line in lines(&text) {
         let parsed = line.read();
         payload_count += usize::from(!parsed.is_event);

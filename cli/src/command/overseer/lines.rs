@@ -59,7 +59,9 @@ struct Printed<'a> {
 
 /// Splits a text into events. They may be one per line, span several lines, or be the elements of an array.
 pub(super) fn lines(text: &str) -> Vec<Line<'_>> {
-    let (mut found, mut at, mut number) = (Vec::new(), 0, 1);
+    let mut found = Vec::new();
+    let mut at = 0;
+    let mut number = 1;
     while at < text.len() {
         let mut taken = text[at..].split_inclusive('\n').next().unwrap_or_default();
         if !taken.trim().is_empty() {

@@ -217,7 +217,9 @@ impl Input {
     /// The error for an oversized payload that starts with `read`. Skips the rest of it to report its true size.
     async fn measure(&mut self, read: &[u8]) -> Failure {
         let is_utf_16 = matches!(self.mark, Some(ByteOrderMark::Utf16Le | ByteOrderMark::Utf16Be));
-        let (mut size, mut last, deadline) = (read.len(), read.last().copied(), Instant::now() + MEASURE_TIMEOUT);
+        let mut size = read.len();
+        let mut last = read.last().copied();
+        let deadline = Instant::now() + MEASURE_TIMEOUT;
         while !is_utf_16
             && Instant::now() < deadline
             && let Ok(Ok(buffer)) = timeout_at(deadline, self.reader.fill_buf()).await
@@ -315,8 +317,8 @@ mod tests {
     use super::*;
 
     async fn payloads(input: &[u8], format: Format) -> Result<Vec<Bytes>, Failure> {
-        let (mut input, mut out) =
-            (Input::new(io::Cursor::new(input.to_vec()), format, SizeLimit::default()).checked().await?, Vec::new());
+        let mut input = Input::new(io::Cursor::new(input.to_vec()), format, SizeLimit::default()).checked().await?;
+        let mut out = Vec::new();
         while let Some(payload) = input.next().await? {
             out.push(payload);
         }
@@ -354,7 +356,8 @@ mod tests {
     async fn byte_order_marks_select_the_encoding() {
         let text = "Größe\r\n\n👩 10\u{20ac}\n";
         let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-        let (little, big) = (wide(u16::to_le_bytes), wide(u16::to_be_bytes));
+        let little = wide(u16::to_le_bytes);
+        let big = wide(u16::to_be_bytes);
         for input in [
             text.into(),
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),

@@ -67,7 +67,8 @@ impl PendingResults {
 
     /// Starts waiting for the result of the job from line `number`.
     pub(super) fn add(&mut self, number: u64, receipt: Receipt) {
-        let (job, wait_timeout) = (self.client.job(&receipt), self.wait_timeout);
+        let job = self.client.job(&receipt);
+        let wait_timeout = self.wait_timeout;
         let follows = self.follows;
         let outcome = tokio::spawn(async move {
             match wait_timeout {
@@ -136,7 +137,8 @@ impl PendingResults {
     /// Not all jobs have succeeded.
     pub(super) fn check_succeeded(&self) -> Result<(), Failure> {
         let Some(problem) = &self.problem else { return Ok(()) };
-        let (failed, all) = (self.failed_count, self.ended_count);
+        let failed = self.failed_count;
+        let all = self.ended_count;
         Err(Failure::failed(if all == 1 {
             problem.clone()
         } else {

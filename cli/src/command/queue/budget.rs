@@ -42,7 +42,8 @@ pub async fn budget(args: BudgetArgs) -> Result<(), Failure> {
     let is_change = args.reset || limits != wire::Budget::default();
     let change = is_change.then_some(wire::BudgetChange { limits: Some(limits), reset });
     let rig = args.connect.client().await?.budget(&args.topic, change).await?;
-    let (budget, spent) = (rig.budget.unwrap_or_default(), rig.spent.unwrap_or_default());
+    let budget = rig.budget.unwrap_or_default();
+    let spent = rig.spent.unwrap_or_default();
     let whole: fn(u64) -> Value = Value::from;
     let micros: fn(u64) -> Value = |amount| (amount as f64 / MICRO).into();
     let rows = [

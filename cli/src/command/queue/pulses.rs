@@ -26,7 +26,8 @@ pub struct AcknowledgeArgs {
 /// # Errors
 /// The only pulse is still in progress, another was opened in the meantime, or the cluster rejects the request.
 pub async fn acknowledge(args: AcknowledgeArgs) -> Result<(), Failure> {
-    let (client, topic) = (args.connect.client().await?, &args.topic);
+    let client = args.connect.client().await?;
+    let topic = &args.topic;
     let before = client.budget(topic, None).await?;
     if let Some(holder) = before.holder.filter(|holder| holder.firing && before.open.is_empty()) {
         return Err(Failure::failed(format!(

@@ -62,7 +62,8 @@ pub struct SetArgs {
 pub async fn set(args: SetArgs) -> Result<(), Failure> {
     let SetArgs { topic, concurrency, rate, key_concurrency, key_rate, .. } = args;
     let switch = |on: bool, off: bool| (on || off).then_some(on);
-    let (fair, large_payloads) = (switch(args.fair, args.no_fair), switch(args.large_payloads, args.no_large_payloads));
+    let fair = switch(args.fair, args.no_fair);
+    let large_payloads = switch(args.large_payloads, args.no_large_payloads);
     let require_silence = switch(args.require_silence, args.no_require_silence);
     let require_idempotence = switch(args.require_idempotence, args.no_require_idempotence);
     let request = QueueSettingsChange {

@@ -31,7 +31,8 @@ pub async fn change(args: ChangeArgs, change: ReplayChange) -> Result<(), Failur
         document["changed"] = is_changed.into();
         return output::json(&document);
     }
-    let (name, end) = (&replay.spec.name, if change == ReplayChange::Delete { "deleted" } else { replay.phase() });
+    let name = &replay.spec.name;
+    let end = if change == ReplayChange::Delete { "deleted" } else { replay.phase() };
     if is_changed {
         return output::line(format_args!("replay {name} is {end}"));
     }

@@ -77,7 +77,8 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
         let print = |job| output::line(serde_json::to_string(&job).map_err(Failure::failed)?);
         output::ignore_closed(compared.for_each_job(&client, print).await)?;
     }
-    let (summary, about) = (&compared.summary, &compared.about);
+    let summary = &compared.summary;
+    let about = &compared.about;
     if format.json {
         output::ignore_closed(output::json(&json!({ "about": about, "summary": summary })))?;
     } else if !format.json_lines {

@@ -42,7 +42,8 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         }));
     }
     for replay in &replays {
-        let (name, phase) = (&replay.spec.name, replay.phase());
+        let name = &replay.spec.name;
+        let phase = replay.phase();
         output::line(format_args!("{name:<24} {phase:<10} {} on {}", replay.spec.source, replay.operator()))?;
     }
     for promotion in &promotions {

@@ -78,10 +78,12 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
         return Ok(());
     }
     arqon_replay::until_done(&args.connect, &replays, &warn).await?;
-    let (mut control, client) = (args.connect.control().await?, args.connect.client().await?);
+    let mut control = args.connect.control().await?;
+    let client = args.connect.client().await?;
     let compared = arqon_replay::diff(&client, &mut control, &replays[0].spec.name, options, &warn).await?;
     let now = Manifest::of(&client, &compared).await?;
-    let (same_inputs, same_outputs) = (now.inputs == manifest.inputs, now.outputs == manifest.outputs);
+    let same_inputs = now.inputs == manifest.inputs;
+    let same_outputs = now.outputs == manifest.outputs;
     if args.json {
         warn_about_rules(&compared);
         output::ignore_closed(output::json(&json!({

@@ -88,14 +88,17 @@ impl CommandScorer {
         let watchdog = shell("read -r _; kill -KILL 0", 0).spawn()?;
         let group = watchdog.id().ok_or(io::ErrorKind::NotFound)?;
         let mut child = shell(&self.script, group.cast_signed()).spawn()?;
-        let (input, output, errors) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let input = child.stdin.take();
+        let output = child.stdout.take();
+        let errors = child.stderr.take();
         let write = async {
             if let Some(mut input) = input {
                 let _may_not_be_read = input.write_all(format!("{sample}\n").as_bytes()).await;
             }
         };
         let ((), output, errors, status) = tokio::join!(write, read(output), read(errors), child.wait());
-        let (output, status) = (output?, status?);
+        let output = output?;
+        let status = status?;
         if !status.success() {
             let errors = errors?;
             let last = errors.lines().last().map(|line| format!(": {line}")).unwrap_or_default();
@@ -125,7 +128,8 @@ fn shell(script: &str, process_group: i32) -> Command {
 
 /// Reads to the end, and returns the start.
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> io::Result<String> {
-    let (mut stream, mut bytes) = (stream.ok_or(io::ErrorKind::BrokenPipe)?, Vec::new());
+    let mut stream = stream.ok_or(io::ErrorKind::BrokenPipe)?;
+    let mut bytes = Vec::new();
     (&mut stream).take(OUTPUT_SIZE_MAX).read_to_end(&mut bytes).await?;
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
     Ok(String::from_utf8_lossy(&bytes).trim().to_owned())

@@ -82,7 +82,8 @@ fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String
     if let Some(plan) = replay.plan() {
         lines.extend(plan.lines().into_iter().chain(waiting_reason(replay, &[])).map(|line| format!("  {line}")));
     } else if !replay.has_ended() {
-        let (operator, live_count) = (replay.operator(), replay.operators.len());
+        let operator = replay.operator();
+        let live_count = replay.operators.len();
         lines.push(match (waiting_reason(replay, &[]), replay.worker_count) {
             (Some(reason), _) => format!("  {reason}"),
             (None, Some(count)) => format!("  {count} live workers of {operator}"),

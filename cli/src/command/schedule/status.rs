@@ -35,7 +35,8 @@ pub(super) fn next_text(status: &ScheduleStatus) -> String {
 }
 
 pub(super) fn document(status: &ScheduleStatus) -> Value {
-    let (schedule, state) = (status.schedule.clone().unwrap_or_default(), status.state.as_ref());
+    let schedule = status.schedule.clone().unwrap_or_default();
+    let state = status.state.as_ref();
     let policy = |name: &str, prefix: &str| name.trim_start_matches(prefix).to_lowercase();
     json!({
         "name": schedule.name,

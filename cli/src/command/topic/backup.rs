@@ -70,7 +70,8 @@ pub(crate) async fn backup(args: BackupArgs) -> Result<(), Failure> {
         }));
     }
     let artifacts = if artifacts > 0 { format!("; artifacts: {artifacts}") } else { String::new() };
-    let (count, dir) = (partitions.len(), args.out.display());
+    let count = partitions.len();
+    let dir = args.out.display();
     output::line(format_args!(
         "{dir} contains {events} events in {count} partitions ({bytes} bytes); \
          segments: {segments_kept} kept, {segments_written} written{artifacts}"

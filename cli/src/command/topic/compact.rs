@@ -40,10 +40,12 @@ pub async fn compact(args: CompactArgs) -> Result<(), Failure> {
     let request = control.request(wire::DescribeTopic { topic: args.topic.clone() });
     let topic = control.client().describe_topic(request).await?.into_inner().description.unwrap_or_default();
     let all = || topic.partitions.iter().map(|at| at.partition).collect();
-    let (mut documents, mut held) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut held = Vec::new();
     for partition in args.partition.map_or_else(all, |only| vec![only]) {
         let wire::CompactTopicResponse { status, held_by, .. } = pass(&mut control, &args.topic, partition).await?;
-        let (status, held_by) = (status.unwrap_or_default(), (!held_by.is_empty()).then_some(held_by));
+        let status = status.unwrap_or_default();
+        let held_by = (!held_by.is_empty()).then_some(held_by);
         if !args.json {
             print_status(partition, &status)?;
         }
@@ -63,7 +65,8 @@ pub async fn compact(args: CompactArgs) -> Result<(), Failure> {
 async fn pass(control: &mut Control, topic: &str, partition: u32) -> Result<wire::CompactTopicResponse, Failure> {
     // Only transport errors have a source.
     let is_transient = |error: &tonic::Status| error.code() == tonic::Code::Unavailable || error.source().is_some();
-    let (mut ticket, mut answered_at) = (0, Instant::now());
+    let mut ticket = 0;
+    let mut answered_at = Instant::now();
     loop {
         let request = control.request(wire::CompactTopicRequest { topic: topic.to_owned(), partition, ticket });
         match control.client().compact_topic(request).await.map(tonic::Response::into_inner) {

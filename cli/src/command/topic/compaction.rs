@@ -58,7 +58,8 @@ pub(super) fn settings_document(settings: &wire::Compaction) -> Value {
 }
 
 pub(super) fn print_status(partition: u32, status: &wire::CompactionStatus) -> Result<(), Failure> {
-    let (events, size) = (output::counted(status.record_count, "event"), HumanBytes(status.size));
+    let events = output::counted(status.record_count, "event");
+    let size = HumanBytes(status.size);
     let pass = match status.pass_ms {
         0 => "no pass yet".to_owned(),
         time_ms => format!("the pass at {} kept {events} ({size}) before offset {}", format_time(time_ms), status.end),

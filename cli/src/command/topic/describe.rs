@@ -185,7 +185,8 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
 fn scheduled(leaders: &[wire::PartitionStatus]) -> Option<String> {
     let waiting = || leaders.iter().filter(|status| status.scheduled > 0);
     let first_ms = waiting().map(|status| status.due_ms).min()?;
-    let (count, first) = (waiting().map(|status| status.scheduled).sum::<u64>(), format_time(first_ms));
+    let count = waiting().map(|status| status.scheduled).sum::<u64>();
+    let first = format_time(first_ms);
     Some(format!("scheduled jobs: {count}, next due at {first} (the follow-up of a join counts as due at its timeout)"))
 }
 

@@ -94,7 +94,8 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
              {original_retention_bytes}"
         ))?;
     }
-    let (events, partitions) = (output::counted(events, "event"), output::counted(partition_count, "partition"));
+    let events = output::counted(events, "event");
+    let partitions = output::counted(partition_count, "partition");
     output::line(format_args!("restored {topic}: {events} in {partitions}{present}"))
 }
 

@@ -7,7 +7,8 @@ use crate::{command::queue::pulses, connect::Control};
 
 /// The unit, the amount spent and the limit of each part of the budget.
 fn budget(rig: &wire::RigState) -> [(&'static str, Value, Option<Value>); 3] {
-    let (limits, spent) = (rig.budget.unwrap_or_default(), rig.spent.unwrap_or_default());
+    let limits = rig.budget.unwrap_or_default();
+    let spent = rig.spent.unwrap_or_default();
     let from_micros = |amount: u64| Value::from(amount as f64 / 1e6);
     [
         ("runs", spent.runs.into(), limits.runs.map(Value::from)),

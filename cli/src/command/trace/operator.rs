@@ -36,8 +36,8 @@ pub(super) async fn list(args: &TraceArgs) -> Result<(), Failure> {
 
 fn print(event: &Event, json: bool) -> Result<(), Failure> {
     let cause = event.cause.clone().unwrap_or_default();
-    let (position, cause_position) =
-        (event.position.to_string(), event.cause_position().map(|position| position.to_string()));
+    let position = event.position.to_string();
+    let cause_position = event.cause_position().map(|position| position.to_string());
     if json {
         return output::json(&json!({
             "event": position,

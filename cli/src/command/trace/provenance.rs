@@ -76,7 +76,8 @@ pub(super) async fn list(args: &TraceArgs) -> Result<(), Failure> {
     let query = ProvenanceQuery { provenance: args.provenance(), topics: args.topic.clone(), since_ms };
     let client = args.connect.client().await?;
     let mut control = args.connect.control().await?;
-    let (mut report, mut printed) = (Report::default(), Ok(()));
+    let mut report = Report::default();
+    let mut printed = Ok(());
     let visit = |found: Found| {
         report.is_at_limit = args.limit.map(u64::from) == Some(report.result_count + report.derived_count);
         if !report.is_at_limit {

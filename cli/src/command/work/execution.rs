@@ -241,8 +241,10 @@ struct Printed {
 impl Printed {
     /// Returns only if the output is too large. The command's exit ends the wait, not the closing of its pipes.
     async fn read(&mut self, output_size_max: usize) {
-        let (mut out, mut err) = (vec![0; READ_SIZE], vec![0; READ_SIZE]);
-        let (mut out_is_open, mut err_is_open) = (true, true);
+        let mut out = vec![0; READ_SIZE];
+        let mut err = vec![0; READ_SIZE];
+        let mut out_is_open = true;
+        let mut err_is_open = true;
         while self.output.len() <= output_size_max {
             tokio::select! {
                 count = self.stdout.read(&mut out), if out_is_open => {

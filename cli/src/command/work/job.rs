@@ -78,7 +78,9 @@ impl Settled {
 impl Outcome {
     /// The job went back to its queue without using an attempt.
     fn returned(job: &Job, detail: String, retry_in: Option<Duration>, denied: Option<String>) -> Self {
-        let (partition, offset, attempt) = (job.event.partition, job.event.offset, job.attempt);
+        let partition = job.event.partition;
+        let offset = job.event.offset;
+        let attempt = job.attempt;
         Self { partition, offset, attempt, settled: false, ended: false, retry_in, detail, stored: None, denied }
     }
 }
@@ -116,7 +118,9 @@ pub(super) async fn conclude(
     settings: &JobSettings,
     mut stop: watch::Receiver<Stop>,
 ) -> Outcome {
-    let (partition, offset, attempt) = (job.event.partition, job.event.offset, job.attempt);
+    let partition = job.event.partition;
+    let offset = job.event.offset;
+    let attempt = job.attempt;
     let returned = |detail, retry_in, denied| Outcome::returned(&job, detail, retry_in, denied);
     let runs_once = settings.is_exclusive && job.has_effects() && !is_repeatable(&job.event);
     if let Err(Failed::Command(problem) | Failed::Exit(_, problem)) = &outcome
@@ -272,7 +276,8 @@ pub(super) async fn run_command(
     settings: &JobSettings,
     stop: &mut watch::Receiver<Stop>,
 ) -> Result<Vec<NewEvent>, Failed> {
-    let (job, args) = (&jobs[0], &settings.args);
+    let job = &jobs[0];
+    let args = &settings.args;
     let mut command = execution::shell(&args.exec, pulse.is_some());
     command
         .env("ARQON_JOB_TOPIC", &*job.event.topic)
@@ -305,7 +310,8 @@ pub(super) async fn run_command(
     };
     let streams = Streams { input, output_size_max, stderr: Stderr::new(jobs.iter().map(Job::reporter).collect()) };
     let artifacts = ResultArtifacts::create_for(&mut command);
-    let (started, mut interruption) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut interruption = None;
     // A batch goes on while any of its jobs needs it.
     let lost =
         async { interruption = join_all(jobs.iter().map(|job| rig::interrupted(job, pulse.as_ref()))).await.pop() };

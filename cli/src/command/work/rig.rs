@@ -39,14 +39,16 @@ pub(super) fn end_pulse(pulse: Pulse, exit: Exit, time: Duration, args: &WorkArg
 
 /// The hook that runs `--silence`.
 pub(super) fn silence_hook(args: &WorkArgs) -> Option<SilenceHook> {
-    let (script, lease) = (Arc::<str>::from(args.silence.as_deref()?), args.lease);
+    let script = Arc::<str>::from(args.silence.as_deref()?);
+    let lease = args.lease;
     Some(SilenceHook::new(move || silence(script.clone(), lease)))
 }
 
 /// A shutdown does not end the command. The SDK limits its time by dropping this future, which kills it.
 async fn silence(script: Arc<str>, lease: Duration) -> Result<(), String> {
     let streams = Streams { input: b"", output_size_max: limits::PAYLOAD_SIZE_MAX, stderr: Stderr::default() };
-    let (command, supervision) = (execution::shell(&script, true), Some(Supervision { lease, pulse: None }));
+    let command = execution::shell(&script, true);
+    let supervision = Some(Supervision { lease, pulse: None });
     let (_sender, mut stop) = watch::channel(Stop::No);
     match execution::run(command, streams, Duration::MAX, supervision, &mut stop, pending()).await.0 {
         Ok(_) => Ok(()),

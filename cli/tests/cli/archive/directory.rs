@@ -70,11 +70,13 @@ fn replay(cluster: &Cluster, name: &str, count: u64) -> Role {
 #[test]
 fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     let folder = tempfile::tempdir().unwrap();
-    let (old, new) = (prepare(folder.path(), "old"), prepare(folder.path(), "new"));
+    let old = prepare(folder.path(), "old");
+    let new = prepare(folder.path(), "new");
     for file in ["token.pem", "token.pub.pem", "token", "shield.token"] {
         fs::copy(old.join(file), new.join(file)).unwrap();
     }
-    let (cluster, revoked) = (Cluster::start(1, &old), token(&old, "read:*"));
+    let cluster = Cluster::start(1, &old);
+    let revoked = token(&old, "read:*");
     for topic in ["a.jobs", "files", "rig.jobs --exclusive"] {
         text(&cluster, &format!("topic create {topic}"), "");
     }
@@ -139,7 +141,8 @@ fn jobs_are_inspected_and_replayed_from_the_archive_and_from_an_encrypted_backup
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &prepare(folder.path(), "old"));
     text(&cluster, "topic create a.jobs", "");
-    let (jobs, content) = (large_lines("job"), "artifact".repeat(50_000));
+    let jobs = large_lines("job");
+    let content = "artifact".repeat(50_000);
     let artifact = text(&cluster, "artifact put a.jobs -", &content).trim().to_owned();
     // This one starts a new segment. The active segment always stays on the disk.
     text(&cluster, "artifact put a.jobs -", &large_lines("later"));
@@ -187,7 +190,8 @@ fn files_with(directory: &Path, name: &str) -> Vec<PathBuf> {
 #[test]
 fn objects_are_swept_checked_and_protected_from_other_clusters() {
     let folder = tempfile::tempdir().unwrap();
-    let (data, archive) = (prepare(folder.path(), "bus"), folder.path().join("bus-archive"));
+    let data = prepare(folder.path(), "bus");
+    let archive = folder.path().join("bus-archive");
     let cluster = Cluster::start(1, &data);
     for (topic, flags) in [("local", " --local-retention 1h"), ("deleted", ""), ("damaged", ""), ("missing", "")] {
         text(&cluster, &format!("topic create {topic} {NO_AGE_LIMIT}{flags}"), "");
@@ -216,7 +220,8 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
     assert!(checksums(&archive) == objects, "another cluster changed the archive");
 
     // Superseded objects may hold the same events, so an error names one of several.
-    let (damaged, missing) = (files_with(&archive, "damaged"), files_with(&archive, "missing"));
+    let damaged = files_with(&archive, "damaged");
+    let missing = files_with(&archive, "missing");
     for path in &damaged {
         let mut bytes = fs::read(path).unwrap();
         let middle = bytes.len() / 2;
@@ -248,7 +253,8 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
 #[test]
 fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store() {
     let folder = tempfile::tempdir().unwrap();
-    let (data, archive) = (prepare(folder.path(), "bus"), folder.path().join("bus-archive"));
+    let data = prepare(folder.path(), "bus");
+    let archive = folder.path().join("bus-archive");
     let config = data.join("node-1.toml");
     let keeps_backups = fs::read_to_string(&config).unwrap().replace("retention_ms = 2000", "retention_ms = 3600000");
     fs::write(config, keeps_backups).unwrap();
@@ -311,7 +317,8 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
 #[test]
 fn the_local_part_of_a_lost_object_is_kept_until_a_marker_accepts_the_loss() {
     let folder = tempfile::tempdir().unwrap();
-    let (data, archive) = (prepare(folder.path(), "bus"), folder.path().join("bus-archive"));
+    let data = prepare(folder.path(), "bus");
+    let archive = folder.path().join("bus-archive");
     let publish = |cluster: &Cluster, name: &str| {
         large_lines(name).lines().for_each(|line| drop(text(cluster, "publish a", line)));
     };
@@ -349,8 +356,10 @@ fn the_local_part_of_a_lost_object_is_kept_until_a_marker_accepts_the_loss() {
 #[test]
 fn one_tenant_is_restored_and_keeps_its_old_events_until_retention_is_released() {
     let folder = tempfile::tempdir().unwrap();
-    let (old, new) = (folder.path().join("old"), prepare(folder.path(), "new"));
-    let (cluster, backup) = (Cluster::start(1, &old), folder.path().join("backup"));
+    let old = folder.path().join("old");
+    let new = prepare(folder.path(), "new");
+    let cluster = Cluster::start(1, &old);
+    let backup = folder.path().join("backup");
     let mint = "token --key token.pem --tenant rival-0-x --subject eve --role admin";
     let rival = succeed(command(&cluster, mint).current_dir(&old), b"");
     for line in
@@ -365,7 +374,8 @@ fn one_tenant_is_restored_and_keeps_its_old_events_until_retention_is_released()
     cluster.stop();
 
     assert!(fail(restore(&new, "../backup").args(["--tenant", "nobody"]), b"", 1).contains("--tenant"));
-    let (object, aside) = (files_with(&backup, "own").remove(0), folder.path().join("aside"));
+    let object = files_with(&backup, "own").remove(0);
+    let aside = folder.path().join("aside");
     fs::rename(&object, &aside).unwrap();
     let error = fail(&mut restore(&new, "../backup"), b"", 1);
     assert!(error.contains("is missing"), "{error}");

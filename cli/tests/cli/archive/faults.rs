@@ -157,9 +157,11 @@ fn acknowledged(producer: &Recorder, payload: fn(u64) -> String) -> Vec<Value> {
 fn compare(topic: &str, seen: &[Value], restored: &[Value], backup_ms: u64) {
     let by_position: BTreeMap<_, _> = restored.iter().map(|event| (position(event), event)).collect();
     assert_eq!(ends(restored).iter().sum::<u64>(), by_position.len() as u64, "{topic} has a gap");
-    let (mut equal_count, mut required_count) = (0, 0);
+    let mut equal_count = 0;
+    let mut required_count = 0;
     for original in seen {
-        let (at, is_required) = (position(original), original["seen_ms"].as_u64().unwrap() < backup_ms);
+        let at = position(original);
+        let is_required = original["seen_ms"].as_u64().unwrap() < backup_ms;
         required_count += usize::from(is_required);
         let Some(event) = by_position.get(&at) else {
             assert!(!is_required, "{topic} lost {at:?}, which is older than the backup");
@@ -169,7 +171,8 @@ fn compare(topic: &str, seen: &[Value], restored: &[Value], backup_ms: u64) {
         equal_count += 1;
     }
     assert!(required_count > 0, "{topic} was empty");
-    let (seen_count, unseen_count) = (seen.len(), restored.len() - equal_count);
+    let seen_count = seen.len();
+    let unseen_count = restored.len() - equal_count;
     println!(
         "{topic}: clients saw {seen_count}; {equal_count} restored at the same offsets, including all {required_count} \
          from before the backup; {unseen_count} restored that no client had seen"
@@ -196,18 +199,23 @@ fn publish_new(nodes: &Nodes, topic: &str, payload: fn(u64) -> String) {
 fn check_queue(nodes: &Nodes, restored_results: &[Value], restored_dead: &[Value]) {
     publish_new(nodes, "a.jobs", job);
     succeed(&mut worker(nodes, "--parallelism 8 --until-empty", "0"), b"");
-    let (jobs, mut results) = (nodes.events("a.jobs"), Vec::new());
+    let jobs = nodes.events("a.jobs");
+    let mut results = Vec::new();
     eventually("every job has a result", TIMEOUT, || {
         results = nodes.events("a.results");
         results.len() >= jobs.len()
     });
-    let (results, finished, dead) = (by_job(&results), by_job(restored_results), by_job(restored_dead));
+    let results = by_job(&results);
+    let finished = by_job(restored_results);
+    let dead = by_job(restored_dead);
     assert_eq!(results.keys().copied().collect::<BTreeSet<_>>(), jobs.iter().map(position).collect());
     let runs = fs::read_to_string(nodes.data.join("runs")).unwrap();
     let runs: BTreeSet<_> = runs.lines().collect();
     for job in &jobs {
-        let (at, name) = (position(job), job["payload"].as_str().unwrap());
-        let (outcome, payload) = (results[&at]["outcome"].as_str().unwrap(), results[&at]["payload"].as_str().unwrap());
+        let at = position(job);
+        let name = job["payload"].as_str().unwrap();
+        let outcome = results[&at]["outcome"].as_str().unwrap();
+        let payload = results[&at]["payload"].as_str().unwrap();
         assert!(!["succeeded", "failed"].contains(&outcome) || payload.contains(name), "{name} has {}", results[&at]);
         // A job stays open until its dead letter is stored too.
         let was_finished = finished.contains_key(&at) && (outcome != "dead-lettered" || dead.contains_key(&at));
@@ -233,7 +241,8 @@ fn check_queue(nodes: &Nodes, restored_results: &[Value], restored_dead: &[Value
 
 fn check_circuit(nodes: &Nodes, events: &[Value]) {
     let even = events.iter().filter(|event| event["payload"].as_str().unwrap().contains("\"even\":true"));
-    let (expected, mut outputs): (BTreeMap<_, _>, _) = (even.map(|event| (position(event), event)).collect(), vec![]);
+    let expected: BTreeMap<_, _> = even.map(|event| (position(event), event)).collect();
+    let mut outputs = vec![];
     eventually("the circuit catches up", TIMEOUT, || {
         outputs = nodes.events("a.even");
         outputs.len() >= expected.len()
@@ -278,7 +287,8 @@ fn a_cluster_under_load_survives_faults_of_minio_and_is_restored_from_it() {
 
     original.processes.values().for_each(|node| node.signal(Signal::KILL));
     original.processes.clear();
-    let (destroyed_ms, read_ends) = (now_ms(), ends(&load.group.documents()));
+    let destroyed_ms = now_ms();
+    let read_ends = ends(&load.group.documents());
     let seen = [
         ("a.jobs", acknowledged(&load.jobs, job)),
         ("a.events", acknowledged(&load.events, event)),

@@ -48,7 +48,8 @@ impl Minio {
     }
 
     fn health(&self) -> std::io::Result<String> {
-        let (mut stream, mut response) = (TcpStream::connect(self.address)?, String::new());
+        let mut stream = TcpStream::connect(self.address)?;
+        let mut response = String::new();
         write!(stream, "GET /minio/health/cluster HTTP/1.0\r\nhost: {}\r\n\r\n", self.address)?;
         stream.read_to_string(&mut response).map(|_| response)
     }

@@ -97,7 +97,8 @@ impl Recorder {
     /// Adds to each document `seen_ms`, the time at which it was printed.
     pub fn start(command: &mut Command) -> Self {
         let mut process = Process::spawn(command.arg("--json").stdin(Stdio::piped()).stdout(Stdio::piped()));
-        let (output, documents) = (BufReader::new(process.0.stdout.take().unwrap()), Arc::<Mutex<Vec<_>>>::default());
+        let output = BufReader::new(process.0.stdout.take().unwrap());
+        let documents = Arc::<Mutex<Vec<_>>>::default();
         let recorded = documents.clone();
         thread::spawn(move || {
             // SIGKILL may cut the last line.
@@ -112,7 +113,8 @@ impl Recorder {
     /// Writes `line(1)`, `line(2)` and so on to the client's input, at most one per `interval`, and at most
     /// [`BACKLOG_MAX`] more than `reader` has printed.
     pub fn feed(mut self, interval: Duration, line: fn(u64) -> String, reader: &Self) -> Self {
-        let (mut input, read) = (self.process.0.stdin.take().unwrap(), Arc::downgrade(&reader.documents));
+        let mut input = self.process.0.stdin.take().unwrap();
+        let read = Arc::downgrade(&reader.documents);
         thread::spawn(move || {
             let mut count = 0;
             while let Some(read_count) = read.upgrade().map(|read| read.lock().unwrap().len() as u64) {

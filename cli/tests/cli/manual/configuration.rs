@@ -58,7 +58,8 @@ fn default_of(example: &dyn Debug, field: &str) -> String {
 
 /// Appends a table of the keys of the struct `example`, which is defined in `file`.
 fn append_table(page: &mut String, heading: &str, file: &str, example: &dyn Debug) {
-    let (source, printed) = (read(file), format!("{example:?}"));
+    let source = read(file);
+    let printed = format!("{example:?}");
     let name = printed.split_once(' ').unwrap().0;
     let (before, rest) = source.split_once(&format!("pub struct {name} {{")).unwrap();
     let fields = rest.split_once("\n}").unwrap().0;
@@ -85,7 +86,8 @@ fn the_configuration_reference_is_current() {
     let node: arqon_spine::Config = toml::from_str(NODE).unwrap();
     let shield: arqon_shield::Config = toml::from_str(SHIELD).unwrap();
     let shim: ShimConfig = toml::from_str(SHIM).unwrap();
-    let (node_file, shield_file) = ("spine/core/src/config.rs", "shield/src/config.rs");
+    let node_file = "spine/core/src/config.rs";
+    let shield_file = "shield/src/config.rs";
     let tables: [(&str, &str, &dyn Debug); 23] = [
         ("## Node\n\n`arqon node --config FILE`", node_file, &node),
         ("### `[listen]`", node_file, &node.listen),

@@ -110,7 +110,8 @@ pub struct State {
 
 impl Shared {
     pub fn new(volume: Volume) -> Arc<Self> {
-        let (faults, counters) = (DiskFaults::default(), Counters::default());
+        let faults = DiskFaults::default();
+        let counters = Counters::default();
         let random = StdRng::seed_from_u64(0);
         let state = State { volume, faults, counters, is_off: false, is_due: false, bad_sectors: Vec::new(), random };
         Arc::new(Self { state: Mutex::new(state) })

@@ -283,7 +283,8 @@ impl Volume {
         } else {
             let path = self.store.join(number.to_string());
             let file = File::options().read(true).write(true).create_new(true).open(path)?;
-            let (undo, failed_pages) = (BTreeMap::new(), BTreeMap::new());
+            let undo = BTreeMap::new();
+            let failed_pages = BTreeMap::new();
             Body::File(Content { file, size: 0, synced_size: 0, undo, failed_pages, opened: 0 })
         };
         self.next += 1;
@@ -586,7 +587,9 @@ mod tests {
 
     #[test]
     fn unsynced_pages_are_kept_lost_or_torn() {
-        let (mut kept, mut lost, mut torn) = (0, 0, 0);
+        let mut kept = 0;
+        let mut lost = 0;
+        let mut torn = 0;
         for seed in 0..60 {
             let (_dir, mut volume) = volume();
             let file = volume.make(ROOT, name("a"), 0o644, false).unwrap();

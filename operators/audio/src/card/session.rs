@@ -105,7 +105,8 @@ impl Session {
 
     /// Call it before the streams start. `play` has the rate of the output, and `rate` is that of the input.
     pub(super) fn prepare(&self, play: Option<Sound>, rate: u32, length: Duration, reports_xruns: bool) {
-        let (state, count) = (&mut *lock(&self.state), sample_count(length, rate));
+        let state = &mut *lock(&self.state);
+        let count = sample_count(length, rate);
         (state.play, state.rate, state.capture_count, state.reports_xruns) = (play, rate, count, reports_xruns);
         let track = |_| Track { samples: Vec::with_capacity(count), is_clipped: false };
         state.tracks = self.wiring.input_channels.iter().map(track).collect();
@@ -137,7 +138,8 @@ impl Session {
 
     /// Waits for the end of the exchange.
     pub(super) fn watch(&self, sink: Sink<'_>) -> Result<Vec<Recording>, DeviceError> {
-        let (mut shown_count, mut deadline) = (0, Instant::now() + START_TIMEOUT);
+        let mut shown_count = 0;
+        let mut deadline = Instant::now() + START_TIMEOUT;
         loop {
             std::thread::sleep(STOP_INTERVAL);
             let mut state = lock(&self.state);

@@ -54,7 +54,8 @@ fn a_sound_card_needs_the_feature() {
 
 #[test]
 fn a_room_records_for_the_given_time_with_new_noise_but_a_replay_repeats() {
-    let (room, sound) = (device("room", Path::new("")), tone(440.0, 8000));
+    let room = device("room", Path::new(""));
+    let sound = tone(440.0, 8000);
     let exchange = |play, capture| room.exchange(play, capture, || false).unwrap().remove(0).sound;
     assert_eq!(exchange(Some(&sound), SECOND).duration(), SECOND);
     assert_eq!(exchange(Some(&sound), Duration::ZERO).duration(), sound.duration());
@@ -65,7 +66,8 @@ fn a_room_records_for_the_given_time_with_new_noise_but_a_replay_repeats() {
 
 #[test]
 fn a_stop_before_the_start_differs_from_one_after_it() {
-    let (cable, calls) = (device("cable:realtime", Path::new("")), AtomicU32::new(0));
+    let cable = device("cable:realtime", Path::new(""));
+    let calls = AtomicU32::new(0);
     assert!(matches!(cable.exchange(None, SECOND, || true), Err(DeviceError::NotStarted(_))));
     let at_second_call = move || calls.fetch_add(1, Ordering::Relaxed) > 0;
     assert_eq!(cable.exchange(None, SECOND, at_second_call), Err(DeviceError::Interrupted));
@@ -75,7 +77,9 @@ fn a_stop_before_the_start_differs_from_one_after_it() {
 #[test]
 fn a_directory_keeps_every_playback_and_loops_back_until_it_has_a_capture() {
     let base = tempfile::tempdir().unwrap();
-    let (directory, sound, other) = (base.path().join("lab"), tone(440.0, 8000), tone(880.0, 16_000));
+    let directory = base.path().join("lab");
+    let sound = tone(440.0, 8000);
+    let other = tone(880.0, 16_000);
     let exchange = |play| device("wav:lab", base.path()).exchange(play, SECOND / 4, || false);
     assert!(matches!(exchange(Some(&sound)), Err(DeviceError::NotStarted(_))));
     fs::create_dir(&directory).unwrap();
@@ -90,7 +94,8 @@ fn a_directory_keeps_every_playback_and_loops_back_until_it_has_a_capture() {
 #[tokio::test]
 async fn a_file_is_available_once_it_exists() {
     let base = tempfile::tempdir().unwrap();
-    let (file, sound) = (device("wav:in.wav", base.path()), tone(440.0, 8000));
+    let file = device("wav:in.wav", base.path());
+    let sound = tone(440.0, 8000);
     assert!(file.check().unwrap_err().to_string().contains("in.wav"));
     let mut available = std::pin::pin!(file.wait_until_available());
     assert!(tokio::time::timeout(SECOND / 20, &mut available).await.is_err());

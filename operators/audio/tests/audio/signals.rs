@@ -29,7 +29,8 @@ fn resampling_keeps_the_pass_band_within_90_db() {
     for (from, to) in [(44_100, 48_000), (48_000, 44_100), (8000, 48_000), (192_000, 8000), (4000, 384_000)] {
         for share in [0.02, 0.41] {
             let frequency = share * f64::from(from.min(to));
-            let (actual, expected) = (tone(frequency, from).resample(to).samples, tone(frequency, to).samples);
+            let actual = tone(frequency, from).resample(to).samples;
+            let expected = tone(frequency, to).samples;
             assert_eq!(actual.len(), expected.len());
             let error = energy_db(middle(&difference(&actual, &expected))) - energy_db(middle(&expected));
             assert!(error < -90.0, "{frequency} Hz from {from} to {to}: {error} dB");
@@ -56,7 +57,8 @@ fn resampling_takes_sounds_shorter_than_its_filter() {
 #[test]
 fn convolution_equals_the_direct_sum() {
     for (left_count, right_count) in [(1, 1), (7, 1000), (5000, 86), (256, 256), (300_000, 140_000)] {
-        let (left, right) = (noise(left_count, 1), noise(right_count, 2));
+        let left = noise(left_count, 1);
+        let right = noise(right_count, 2);
         let output = convolve(&left, &right);
         assert_eq!(output.len(), left_count + right_count - 1);
         for index in (0..output.len()).rev().step_by(if left_count > 5000 { 30_011 } else { 1 }) {
@@ -73,7 +75,8 @@ fn convolution_equals_the_direct_sum() {
 fn a_room_has_the_stated_delay_direct_sound_and_decay() {
     let room = Room { rt60: 0.5, direct_db: 6.0, delay: 0.01, ..Room::CABLE };
     let response = room.transmit(&Sound { rate: 48_000, samples: vec![1.0] }, 0).samples;
-    let (direct, tail) = (&response[480..481], &response[481..]);
+    let direct = &response[480..481];
+    let tail = &response[481..];
     assert!((energy_db(direct) - energy_db(tail) - 6.0).abs() < 0.01);
     assert!((energy_db(tail) - energy_db(&tail[12_000..]) - 30.0).abs() < 1.0);
 }

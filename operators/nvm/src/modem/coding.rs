@@ -40,7 +40,9 @@ pub(super) fn encode(payload: &[u8], coded_size: usize, parity_size: usize) -> V
     message.resize(HEADER_SIZE + capacity.expect("the caller chose a size that fits"), 0);
     message.extend(crc32fast::hash(&message).to_le_bytes());
 
-    let (encoder, mut rest, mut coded) = (Encoder::new(parity_size), &message[..], vec![0; coded_size]);
+    let encoder = Encoder::new(parity_size);
+    let mut rest = &message[..];
+    let mut coded = vec![0; coded_size];
     for positions in blocks(coded_size) {
         let data;
         (data, rest) = rest.split_at(positions.len() - parity_size);
@@ -54,8 +56,10 @@ pub(super) fn encode(payload: &[u8], coded_size: usize, parity_size: usize) -> V
 /// `None` if a block has too many errors, or the checksum is wrong.
 pub(super) fn decode(coded: &[u8], parity_size: usize) -> Option<Decoded> {
     capacity(coded.len(), parity_size)?;
-    let (coded, decoder) = (scramble(coded), Decoder::new(parity_size));
-    let (mut message, mut corrected_count) = (Vec::new(), 0);
+    let coded = scramble(coded);
+    let decoder = Decoder::new(parity_size);
+    let mut message = Vec::new();
+    let mut corrected_count = 0;
     for positions in blocks(coded.len()) {
         let block: Vec<u8> = positions.map(|position| coded[position]).collect();
         let (block, count) = decoder.correct_err_count(&block, None).ok()?;
@@ -85,7 +89,8 @@ mod tests {
 
     #[test]
     fn the_checksum_rejects_valid_blocks_from_two_frames() {
-        let (mut mixed, other) = (encode(&[1; 300], 400, 32), encode(&[2; 300], 400, 32));
+        let mut mixed = encode(&[1; 300], 400, 32);
+        let other = encode(&[2; 300], 400, 32);
         blocks(400).next().unwrap().for_each(|position| mixed[position] = other[position]);
         assert_eq!(decode(&mixed, 32), None);
     }

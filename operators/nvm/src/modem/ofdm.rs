@@ -29,7 +29,8 @@ pub(super) fn modulate(format: Format, coded: &[u8]) -> Vec<f32> {
     let reference = |byte| Complex32::from_polar(amplitude, TAU * f32::from(byte) / 256.0);
     let mut carriers: Vec<_> = pseudo_random_bytes().take(format.carriers().len()).map(reference).collect();
 
-    let (mut samples, mut body) = (Vec::new(), fft.make_output_vec());
+    let mut samples = Vec::new();
+    let mut body = fft.make_output_vec();
     for symbol in 0..=symbol_count {
         if symbol > 0 {
             for (index, carrier) in carriers.iter_mut().enumerate() {
@@ -51,7 +52,8 @@ pub(super) fn modulate(format: Format, coded: &[u8]) -> Vec<f32> {
 pub(super) fn demodulate(format: Format, samples: &[f32]) -> Vec<u8> {
     let fft = RealFftPlanner::new().plan_fft_forward(format.fft_length);
     let transform = |symbol: &[f32]| {
-        let (mut body, mut spectrum) = (symbol[format.prefix_length..].to_vec(), fft.make_output_vec());
+        let mut body = symbol[format.prefix_length..].to_vec();
+        let mut spectrum = fft.make_output_vec();
         fft.process(&mut body, &mut spectrum).expect("a symbol without its prefix has the planned length");
         spectrum
     };

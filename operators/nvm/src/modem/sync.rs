@@ -56,7 +56,8 @@ pub(super) fn locate(format: Format, capture: &[f32]) -> Option<Timing> {
     if !(1..=format.symbol_count(PAYLOAD_SIZE_MAX)).contains(&symbol_count) {
         return None;
     }
-    let (first, nominal) = (strongest.min(other), format.chirp_distance(symbol_count));
+    let first = strongest.min(other);
+    let nominal = format.chirp_distance(symbol_count);
     let clock_ratio = distance(&response, first, nominal) / nominal as f64;
     Some(Timing { start: first.saturating_sub(RESPONSE_RADIUS), symbol_count, clock_ratio })
 }

@@ -187,7 +187,8 @@ fn garbage_and_forgeries_are_refused() {
 
 #[test]
 fn a_key_id_chooses_the_key_and_rotation_keeps_both_valid() {
-    let (old, new) = (TokenKeyPair::generate().unwrap(), TokenKeyPair::generate().unwrap());
+    let old = TokenKeyPair::generate().unwrap();
+    let new = TokenKeyPair::generate().unwrap();
     let keys = [key(&old, Some("old")), key(&new, Some("new"))];
     let verifier = Verifier::from_keys(&keys, AUDIENCE_DEFAULT).unwrap();
     for (pair, kid, good) in

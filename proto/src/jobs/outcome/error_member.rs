@@ -38,7 +38,8 @@ impl ErrorMember<'_> {
         if self.raw.starts_with(b"\"") {
             return unquoted(self.raw);
         }
-        let (mut scanner, mut compact) = (Scanner { bytes: self.raw, at: 0 }, Vec::new());
+        let mut scanner = Scanner { bytes: self.raw, at: 0 };
+        let mut compact = Vec::new();
         while let Some(token) = scanner.token() {
             compact.extend_from_slice(token);
         }
@@ -104,7 +105,8 @@ impl<'a> Scanner<'a> {
     /// Skips the next value and returns its position.
     fn value(&mut self) -> Option<Range<usize>> {
         self.peek().filter(|first| !matches!(first, b',' | b':'))?;
-        let (start, mut depth) = (self.at, 0usize);
+        let start = self.at;
+        let mut depth = 0usize;
         loop {
             match self.token()? {
                 b"{" | b"[" => depth += 1,
@@ -129,7 +131,8 @@ fn is_punctuation(byte: u8) -> bool {
 /// The content of a string token. Invalid UTF-8 and lone surrogates become U+FFFD.
 fn unquoted(token: &[u8]) -> String {
     let content = String::from_utf8_lossy(&token[1..token.len() - 1]);
-    let (mut rest, mut units) = (&*content, Vec::new());
+    let mut rest = &*content;
+    let mut units = Vec::new();
     while let Some((plain, escape)) = rest.split_once('\\') {
         units.extend(plain.encode_utf16());
         let digits = escape.strip_prefix('u').and_then(|digits| digits.get(..4));

@@ -39,7 +39,8 @@ impl TlsValidity {
     fn of_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
         let error_at = |at: Duration| {
-            let (roots, at) = (RootCertStore::empty(), UnixTime::since_unix_epoch(at));
+            let roots = RootCertStore::empty();
+            let at = UnixTime::since_unix_epoch(at);
             match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], at, &[]) {
                 Err(Error::InvalidCertificate(reason)) => Some(reason),
                 _ => None,

@@ -131,10 +131,15 @@ impl Deviation {
 
     pub(super) fn of_numbers(old: f64, new: f64, distance: Option<f64>) -> Self {
         let size = distance.unwrap_or((new - old).abs()).clamp(f64::MIN_POSITIVE, NUMBER_MAX);
-        let (shift, bounded) = (size.copysign(new - old), old.clamp(-NUMBER_MAX, NUMBER_MAX));
-        let (scale, stretch, is_time) = (bounded.abs(), shift * bounded, volatile::is_later_time(old, new));
-        let (relative_peak, properties) = (size / (scale + size), [old, new].map(properties::of_number));
-        let (old, value) = (bounded.to_bits(), new.to_bits());
+        let shift = size.copysign(new - old);
+        let bounded = old.clamp(-NUMBER_MAX, NUMBER_MAX);
+        let scale = bounded.abs();
+        let stretch = shift * bounded;
+        let is_time = volatile::is_later_time(old, new);
+        let relative_peak = size / (scale + size);
+        let properties = [old, new].map(properties::of_number);
+        let old = bounded.to_bits();
+        let value = new.to_bits();
         Self {
             count: 1,
             size,
@@ -190,7 +195,8 @@ fn of_types(old: Type, new: Type) -> (Aspect, Deviation) {
 /// Digits alone are more often an id than a number, unless they are the whole payload.
 fn of_texts(old: &[u8], new: &[u8], is_payload: bool) -> (Aspect, Deviation) {
     if let (Ok(one), Ok(other)) = (str::from_utf8(old), str::from_utf8(new)) {
-        let (one, other) = (one.trim().trim_matches('"'), other.trim().trim_matches('"'));
+        let one = one.trim().trim_matches('"');
+        let other = other.trim().trim_matches('"');
         if volatile::are_uuids(one, other) {
             return (Aspect::Uuid, Deviation::of_labels(old, new));
         }
@@ -287,7 +293,8 @@ impl<'a> Observer<'a> {
 
     /// Adds a difference in the payload. `distance` is that of two numbers, if it is known exactly.
     pub(crate) fn add(&mut self, steps: &[Step<'_>], values: Values<'_>, distance: Option<f64>) -> Key {
-        let (maps, root) = (self.maps, self.root);
+        let maps = self.maps;
+        let root = self.root;
         let (path, is_member) = steps.iter().fold((root, false), |(path, _), step| maps.child(path, *step));
         let (aspect, mut deviation) = measure(values, distance, is_member);
         if aspect == Aspect::Number {

@@ -77,7 +77,8 @@ impl<'a> Labels<'a> {
         if unseen as f64 > 8.0 * expected {
             return Some(format!("has a value that the baseline never returned in {}", counted(unseen as u64, "job")));
         }
-        let (sampled, rate) = (series.occurrences, series.baseline_rate());
+        let sampled = series.occurrences;
+        let rate = series.baseline_rate();
         let jobs_per_sample = series.having.paired as f64 / sampled.job_count.max(1) as f64;
         let lost = sampled.labels.iter().filter_map(|(label, count)| {
             let lost = f64::from(self.all.get(label)?.lost.new);

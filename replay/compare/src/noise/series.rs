@@ -96,7 +96,8 @@ impl Finding {
         let p_value = p_value.map(|p_value| (p_value * ERROR_RATE / PATH_ERROR_RATE).min(1.0));
         let failed = test.filter(|_| p_value <= Some(ERROR_RATE));
         let (status, message) = failed.map_or(status, |(_, message)| (PathStatus::Fail, message));
-        let (schema, path) = (schema.to_owned(), path.to_owned());
+        let schema = schema.to_owned();
+        let path = path.to_owned();
         PathVerdict { schema, path, status, message, baseline_changed, new_changed, p_value, missed_rate }
     }
 }
@@ -248,8 +249,8 @@ impl<'a> Series<'a> {
     }
 
     fn untested(&self, status: PathStatus, message: impl Into<String>) -> Finding {
-        let (baseline_changed, new_changed) =
-            (self.baseline_changes().count() as u64, self.new_changes().count() as u64);
+        let baseline_changed = self.baseline_changes().count() as u64;
+        let new_changed = self.new_changes().count() as u64;
         Finding {
             status: (status, message.into()),
             test: None,
@@ -261,7 +262,8 @@ impl<'a> Series<'a> {
     }
 
     fn unjudgeable(&self) -> Finding {
-        let (changed, all) = (self.baseline_changes().count() as u64, self.having.paired as u64);
+        let changed = self.baseline_changes().count() as u64;
+        let all = self.having.paired as u64;
         let jobs = format!("{} of {}", count(changed), counted(all, "baseline job"));
         let remedy = match self.aspect {
             Aspect::Failure => "; check why the old version fails in a replay",
@@ -277,13 +279,15 @@ impl<'a> Series<'a> {
         if self.new_changes().next().is_none() {
             return self.untested(PathStatus::Pass, "varies only in the baseline");
         }
-        let (rate, is_number) = (self.baseline_rate(), self.aspect == Aspect::Number);
+        let rate = self.baseline_rate();
+        let is_number = self.aspect == Aspect::Number;
         if self.is_always_replaced() {
             return self.unjudgeable();
         }
         let mut sizes = self.sizes(|run| run.size);
         let old = if is_number { self.old_percentiles() } else { [0.0; 100] };
-        let (centre, range) = (old[50], old[90] - old[10]);
+        let centre = old[50];
+        let range = old[90] - old[10];
         // Numbers that usually repeat, and otherwise jump across their range, are labels such as class ids.
         let is_class = is_number && rate < 0.5 && 6.0 * sizes.median() >= range * self.element_count();
         let labels = (is_class || !self.has_distance()).then(|| Labels::of(self));
@@ -297,7 +301,8 @@ impl<'a> Series<'a> {
         }
         let threshold = if is_class || rate <= WRONG_RATE { 0.0 } else { self.wrong_threshold(&sizes) };
         let is_wrong = |run: &Deviation| (sizes.measure)(run) > threshold;
-        let (size, shift) = (self.ranks(sizes.measure), self.ranks(|run| run.shift));
+        let size = self.ranks(sizes.measure);
+        let shift = self.ranks(|run| run.shift);
         let test = self.test([size, shift], centre, labels.as_ref(), self.outside_p_value(&sizes, threshold));
         let is_scalar = is_number && threshold > 0.0 && self.element_count() <= 1.0;
         let wrong_count = self.wrong_count_bound(is_wrong, if is_scalar { visible_share(&old, is_wrong) } else { 1.0 });
@@ -337,9 +342,12 @@ impl<'a> Series<'a> {
         labels: Option<&Labels<'_>>,
         outside: Option<f64>,
     ) -> Option<(f64, String)> {
-        let (verb, is_number, is_list) = (self.verb(), self.aspect == Aspect::Number, self.element_count() > 1.0);
+        let verb = self.verb();
+        let is_number = self.aspect == Aspect::Number;
+        let is_list = self.element_count() > 1.0;
         let changed = self.paired.iter().filter(|row| row.new.is_changed()).count() as u64;
-        let (jobs, baseline) = (counted(changed, "job"), count(self.baseline_changes().count() as u64));
+        let jobs = counted(changed, "job");
+        let baseline = count(self.baseline_changes().count() as u64);
         let often = format!("{verb} in {jobs}, against {baseline} in the baseline");
         let much = format!("{verb} by {} than in the baseline", if size.z > 0.0 { "more" } else { "less" });
         let words = if is_number { ["lower", "higher"] } else { ["shorter", "longer"] };
@@ -396,8 +404,10 @@ impl<'a> Series<'a> {
     /// The upper 99% bound of the number of jobs that are wrong because of the new version. The margins of the jobs in
     /// and outside the baseline are combined as by Newcombe (1998).
     fn wrong_count_bound(&self, is_wrong: impl Fn(&Deviation) -> bool + Copy, visible: f64) -> f64 {
-        let (signs, [outside, baseline]) = (self.signs(is_wrong), self.proportions(is_wrong));
-        let (paired_count, outside_count) = (baseline.total as f64, outside.total as f64);
+        let signs = self.signs(is_wrong);
+        let [outside, baseline] = self.proportions(is_wrong);
+        let paired_count = baseline.total as f64;
+        let outside_count = outside.total as f64;
         let excess = f64::from(signs.new) - f64::from(signs.baseline);
         let margin = signs.excess_bound(paired_count) * paired_count - excess;
         let outside_excess = (outside.rate() - baseline.rate()) * outside_count;
@@ -427,7 +437,8 @@ impl<'a> Series<'a> {
         let having = self.having.paired + self.having.outside;
         let rate = wrong_count / having as f64;
         (rate >= self.wrong_rate_max()).then(|| {
-            let (share, jobs) = (percent_above(rate), counted(having as u64, "job"));
+            let share = percent_above(rate);
+            let jobs = counted(having as u64, "job");
             format!("has too few jobs for its noise, which could hide a regression in {share} of {jobs}")
         })
     }

@@ -63,7 +63,9 @@ impl Maps {
 
     /// `are_columns`: each value is the list of a DataFrame's columns, which count as its fields.
     fn visit(&mut self, path: PathId, values: Vec<&Value<'_>>, are_columns: bool) {
-        let (mut children, mut elements, mut object_count) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), 0);
+        let mut children = BTreeMap::<_, Vec<_>>::new();
+        let mut elements = Vec::new();
+        let mut object_count = 0;
         for value in values {
             match value {
                 Value::Array(all) if are_columns => {

@@ -66,18 +66,22 @@ impl Signs {
 
     /// The exact sign test, which for booleans is McNemar's test.
     pub(super) fn p_value(self) -> Option<f64> {
-        let (n, fewer) = (self.count(), self.new.min(self.baseline) as usize);
+        let n = self.count();
+        let fewer = self.new.min(self.baseline) as usize;
         let terms = (0..=fewer).rev().map(|k| log_choose(n, k) - n as f64 * std::f64::consts::LN_2);
         (n >= DIFFERENCE_COUNT_MIN).then(|| doubled_tail(terms))
     }
 
     /// The upper 99% bound of the difference between two paired proportions, at least 0 (Tango, 1998).
     pub(super) fn excess_bound(self, n: f64) -> f64 {
-        let (b, c) = (f64::from(self.new), f64::from(self.baseline));
-        let (mut low, mut high) = (0.0, 1.0);
+        let b = f64::from(self.new);
+        let c = f64::from(self.baseline);
+        let mut low = 0.0;
+        let mut high = 1.0;
         for _ in 0..40 {
             let delta = f64::midpoint(low, high);
-            let (linear, spread) = ((2.0 * n - b + c) * delta - b - c, delta * (1.0 - delta));
+            let linear = (2.0 * n - b + c) * delta - b - c;
+            let spread = delta * (1.0 - delta);
             let rate = ((linear * linear + 8.0 * n * c * spread).sqrt() - linear) / (4.0 * n);
             let is_excluded = b - c - n * delta < -Z * (n * (2.0 * rate + spread)).sqrt();
             *if is_excluded { &mut high } else { &mut low } = delta;
@@ -101,8 +105,13 @@ impl Ranks {
         // With the sign as the lowest bit, floats sort by magnitude as integers.
         let mut sorted: Vec<_> = differences.filter(|d| *d != 0.0).map(|d| d.to_bits().rotate_left(1)).collect();
         sorted.sort_unstable();
-        let (count, mut sum, mut variance) = (sorted.len(), 0.0, 0.0);
-        let (mut signs, mut run, mut tails, mut next_tail) = (Signs::default(), 0, Vec::new(), 16);
+        let count = sorted.len();
+        let mut sum = 0.0;
+        let mut variance = 0.0;
+        let mut signs = Signs::default();
+        let mut run = 0;
+        let mut tails = Vec::new();
+        let mut next_tail = 16;
         for tied in sorted.chunk_by(|one, other| one >> 1 == other >> 1).rev() {
             let rank = (count - signs.count()) as f64 - (tied.len() - 1) as f64 / 2.0;
             for is_negative in tied.iter().map(|bits| bits & 1 == 1) {
@@ -141,7 +150,8 @@ impl Proportion {
 
     /// The distance to Wilson's score bound: the upper one for a positive `z`.
     pub(super) fn margin(self, z: f64) -> f64 {
-        let (rate, n) = (self.rate(), self.total.max(1) as f64);
+        let rate = self.rate();
+        let n = self.total.max(1) as f64;
         ((n * rate + z * z / 2.0 + z * (n * rate * (1.0 - rate) + z * z / 4.0).sqrt()) / (n + z * z) - rate).abs()
     }
 
@@ -160,7 +170,8 @@ impl Proportion {
 pub(super) fn is_smaller(values: &[f64], mut others: Vec<f64>) -> bool {
     others.sort_unstable_by(f64::total_cmp);
     let not_smaller: usize = values.iter().map(|value| others.partition_point(|other| other <= value)).sum();
-    let (pairs, count) = (values.len() as f64 * others.len() as f64, (values.len() + others.len()) as f64);
+    let pairs = values.len() as f64 * others.len() as f64;
+    let count = (values.len() + others.len()) as f64;
     pairs / 2.0 - not_smaller as f64 > Z * (pairs * (count + 1.0) / 12.0).sqrt()
 }
 
@@ -170,7 +181,8 @@ mod tests {
 
     #[test]
     fn results_match_scipy() {
-        let (one, other) = (Proportion { count: 30, total: 900 }, Proportion { count: 4, total: 400 });
+        let one = Proportion { count: 30, total: 900 };
+        let other = Proportion { count: 4, total: 400 };
         let differences = (0..100).map(|index| f64::from(index * 7 % 23 - 8));
         for (found, expected) in [
             // binomtest(28, 36) and binomtest(501500, 1000000)

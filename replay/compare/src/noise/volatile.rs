@@ -45,7 +45,8 @@ impl Time {
     pub(super) fn of([old, new]: [f64; 2], [original, run]: [&Outcome; 2]) -> Option<Self> {
         let is_known = original.appended_ms > 0 && run.appended_ms > 0;
         let unit = epoch_unit(old).filter(|unit| is_known && epoch_unit(new) == Some(*unit))?;
-        let (old, new) = (old / unit, new / unit);
+        let old = old / unit;
+        let new = new / unit;
         let [old_end, start, end] =
             [original.appended_ms, run.replay_created_ms, run.appended_ms].map(|ms| ms as f64 / 1e3);
         let tick = [DAY_SECONDS, 3600.0, 60.0].into_iter().find(|tick| old % tick == 0.0 && new % tick == 0.0);
@@ -104,7 +105,8 @@ pub(super) fn parse_time(text: &str) -> Option<f64> {
     let seconds = if rest.is_empty() { 0.0 } else { parse_time_of_day(rest.strip_prefix(['T', ' '])?)? };
     let is_valid = (1..=12).contains(&month) && (1..=31).contains(&day);
     // A year that starts in March ends with its leap day.
-    let (year, month) = (year - i32::from(month < 3), (month + 9) % 12);
+    let year = year - i32::from(month < 3);
+    let month = (month + 9) % 12;
     let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
     is_valid.then_some(f64::from(days) * DAY_SECONDS + seconds)
 }
@@ -252,7 +254,8 @@ impl Series<'_> {
         }
         // A short run can fit into one tick of a coarse clock.
         let times = distinct(self.baseline_changes().map(|run| run.value));
-        let (time, last) = (f64::from_bits(first), f64::from_bits(*times.last()?));
+        let time = f64::from_bits(first);
+        let last = f64::from_bits(*times.last()?);
         if time % epoch_unit(time)? == 0.0 && self.new_changes().all(is_during_run) {
             return None;
         }

@@ -77,7 +77,9 @@ fn rule(table: &Table<'_>) -> Result<Rule, RulesError> {
     if let (true, Some(key)) = (is_exact, RULE_KEYS[2..].iter().find(|key| table.get(key).is_some())) {
         return Err(table.error(key, "cannot be combined with `exact = true`"));
     }
-    let (mut ignores_schema, mut ignores_dtype, mut ignores_shape) = (false, false, false);
+    let mut ignores_schema = false;
+    let mut ignores_dtype = false;
+    let mut ignores_shape = false;
     let mut entries = Vec::new();
     let mut add = |pattern, setting| entries.push(Entry { pattern, setting });
     for (at, path) in table.texts("ignore")? {

@@ -44,7 +44,8 @@ impl Estimate {
         let variance = differences.map(|one| (one - difference).powi(2)).sum::<f64>() / (count - 1.0).max(1.0);
         let weight = 1.0 + count / (Z * Z);
         let gap = |reach: f64| ((reach + (reach * reach + 4.0 * weight * variance).sqrt()) / (2.0 * weight)).min(reach);
-        let (low, high) = (difference - gap(width + difference), difference + gap(width - difference));
+        let low = difference - gap(width + difference);
+        let high = difference + gap(width - difference);
         Some(Self { jobs, old_mean, new_mean, difference, low, high })
     }
 }

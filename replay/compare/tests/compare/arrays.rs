@@ -44,9 +44,12 @@ fn a_change_of_length_that_a_cosine_rule_accepts_is_reported() {
 fn rules_apply_to_the_elements_of_arrays() {
     const COSINE: &str = "cosine=[{path='$',at_least=0.99}]";
     const TOLERANCE: &str = "tolerance=[{path='$',absolute=0.01}]";
-    let (old, near) = (floats("4", &[1.0, 2.0, 3.0, 0.0]), floats("4", &[1.0, 2.0, 3.0, 0.005]));
-    let (far, nan) = (floats("4", &[3.0, 2.0, 1.0, 0.0]), floats("4", &[1.0, 2.0, 3.0, f32::NAN]));
-    let (rows, turned) = (floats("2,2", &[100.0, 0.0, 1.0, 0.0]), floats("2,2", &[100.0, 0.0, 0.0, 1.0]));
+    let old = floats("4", &[1.0, 2.0, 3.0, 0.0]);
+    let near = floats("4", &[1.0, 2.0, 3.0, 0.005]);
+    let far = floats("4", &[3.0, 2.0, 1.0, 0.0]);
+    let nan = floats("4", &[1.0, 2.0, 3.0, f32::NAN]);
+    let rows = floats("2,2", &[100.0, 0.0, 1.0, 0.0]);
+    let turned = floats("2,2", &[100.0, 0.0, 0.0, 1.0]);
     let wide = doubles("4", &[1.0, 2.0, 3.0, 0.0]);
     let large = |value: u64| typed(">u8", "", value.to_be_bytes().into());
     for (rule, old, new, expected) in [

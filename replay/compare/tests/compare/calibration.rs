@@ -87,9 +87,12 @@ fn two_hundred_seeds_give_the_error_rates_in_the_guide() {
         let clear = clear.each_ref().map(|decisions| cell(decisions, Decision::Pass)).join(" | ");
         format!("| {name} | {jobs} | {} | {} | {clear} |", cell(same, Decision::Pass), cell(same, Decision::Fail))
     };
-    let (mut rows, mut all_same, mut all_clear) = (Vec::new(), Vec::new(), CLEAR.map(|_| Vec::new()));
+    let mut rows = Vec::new();
+    let mut all_same = Vec::new();
+    let mut all_clear = CLEAR.map(|_| Vec::new());
     for family in FAMILIES {
-        let (same, clear) = (run(family, Version::Same), CLEAR.map(|version| run(family, version)));
+        let same = run(family, Version::Same);
+        let clear = CLEAR.map(|version| run(family, version));
         rows.push(row(family.name, &family.job_count.to_string(), &same, &clear));
         all_same.extend(same);
         all_clear.iter_mut().zip(clear).for_each(|(all, decisions)| all.extend(decisions));

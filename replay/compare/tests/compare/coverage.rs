@@ -67,7 +67,8 @@ fn a_rule_for_another_schema_is_reported() {
 fn every_report_has_the_warnings() {
     let summary =
         compared("[[rule]]\nschema='*'\nignore=['mistyped']", &[(Some(succeeded("{}")), Some(succeeded("{}")), None)]);
-    let (about, json) = (About::default(), serde_json::to_string(&summary).unwrap());
+    let about = About::default();
+    let json = serde_json::to_string(&summary).unwrap();
     for report in
         [terminal(&summary, &about, false), markdown(&summary, &about), junit(&summary, &about), html(&summary, &about)]
     {

@@ -229,7 +229,8 @@ fn junit_reports_whether_the_comparison_is_conclusive_and_complete() {
 
 #[test]
 fn an_empty_summary_gives_valid_reports() {
-    let (summary, about) = (Summary::default(), About::default());
+    let summary = Summary::default();
+    let about = About::default();
     check_markup(&junit(&summary, &about), &[]);
     check_markup(&html(&summary, &about), &["meta"]);
     check_terminal(&terminal(&summary, &about, false));
@@ -238,7 +239,8 @@ fn an_empty_summary_gives_valid_reports() {
 
 #[test]
 fn reports_say_when_no_job_succeeded() {
-    let (summary, about) = (compared("", &[(Some(failed("old")), Some(failed("boom")), None)]), About::default());
+    let summary = compared("", &[(Some(failed("old")), Some(failed("boom")), None)]);
+    let about = About::default();
     assert!(
         junit(&summary, &about).contains("<failure message=\"verdict inconclusive: no job succeeded in both versions")
     );
@@ -251,11 +253,13 @@ fn reports_say_when_no_job_succeeded() {
 #[test]
 fn every_report_shows_the_verdict_and_what_it_could_have_missed() {
     let result = |job: u32, run: u32| {
-        let (id, weight) = (format!("{job:08x}-{run:04x}-4000-8000-000000000000"), (job + run.min(1)) % 3);
+        let id = format!("{job:08x}-{run:04x}-4000-8000-000000000000");
+        let weight = (job + run.min(1)) % 3;
         Some(succeeded(&format!(r#"{{"trace":"{id}","essay":"draft {run} of job {job}","weight":{weight}.5}}"#)))
     };
     let jobs: Vec<_> = (0..300).map(|job| (result(job, 0), result(job, 1), result(job, 2))).collect();
-    let (summary, about) = (compared("", &jobs), About::default());
+    let summary = compared("", &jobs);
+    let about = About::default();
     let screen = terminal(&summary, &about, false).replace("\n  ", " ");
     for report in [screen, markdown(&summary, &about), html(&summary, &about), junit(&summary, &about)] {
         let missed = summary.verdict.could_have_missed.as_deref().unwrap();

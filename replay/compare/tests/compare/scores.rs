@@ -11,7 +11,8 @@ const MARKUP: &str = "<b>|\u{1b}";
 /// Each kind of job is a count, with the old and the new score.
 fn scored(not_worse_by: Option<f64>, lower_is_better: bool, kinds: &[(usize, [f64; 2])]) -> Score {
     let settings = ScoreSettings { scorer: MARKUP.into(), by: Some(MARKUP.into()), not_worse_by, lower_is_better };
-    let (mut all, results) = (Scores::new(settings, None), &[MARKUP; 2].map(succeeded));
+    let mut all = Scores::new(settings, None);
+    let results = &[MARKUP; 2].map(succeeded);
     for (scores, offset) in kinds.iter().flat_map(|(count, scores)| vec![*scores; *count]).zip(0..) {
         all.add(ScoredJob {
             job: job(offset),
@@ -31,7 +32,9 @@ fn check(margin: f64, kinds: &[(usize, [f64; 2])]) -> ScoreCheck {
 
 #[test]
 fn a_requirement_is_met_only_if_the_interval_shows_it() {
-    let (same, lost, won) = ([1.0, 1.0], [1.0, 0.0], [0.0, 1.0]);
+    let same = [1.0, 1.0];
+    let lost = [1.0, 0.0];
+    let won = [0.0, 1.0];
     for (kinds, expected) in [
         (&[(381, same)][..], ScoreCheck::Met),
         (&[(380, same)], ScoreCheck::Unproven),
@@ -90,7 +93,8 @@ fn a_met_requirement_accepts_changes_but_not_failures_or_broken_rules() {
 
 #[test]
 fn every_report_shows_the_score_and_escapes_job_data() {
-    let (mut summary, about) = (compared("", &[]), About::default());
+    let mut summary = compared("", &[]);
+    let about = About::default();
     summary.set_score(scored(None, false, &[(30, [1.0, 1.0]), (10, [1.0, 0.0])]));
     let pages = [markdown, html, junit].map(|render| render(&summary, &about));
     assert!(pages.iter().all(|page| !page.contains("<b>|")));

@@ -97,7 +97,8 @@ fn every_job_is_listed_in_order() {
     }
     let jobs = comparison.finish_with_jobs().unwrap().1.map(Result::unwrap);
     let rows: Vec<_> = jobs.map(|job| (job.kind, job.value.map(|value| (100.0 * value).round()))).collect();
-    let (equal, changed) = (Class::Equal, Class::Changed);
+    let equal = Class::Equal;
+    let changed = Class::Changed;
     assert_eq!(
         rows,
         [(equal, None), (equal, Some(4.0)), (changed, Some(100.0)), (Class::OnlyNew, None), (Class::Missing, None)]

@@ -189,7 +189,8 @@ impl Request {
         let control = cluster.control();
         Ok(match self {
             Self::ApplyCircuits { file, text, dry_run, refire } => {
-                let (mut files, mut documents) = (circuit::Files::default(), Vec::new());
+                let mut files = circuit::Files::default();
+                let mut documents = Vec::new();
                 let inline = Source { name: "standard input".into(), text, lines_before: 0 };
                 files.add(&file.as_deref().map_or(Ok(inline), Source::read)?)?;
                 let control = &mut control.await?;

@@ -106,7 +106,8 @@ columns! {
 
 impl Row {
     pub(super) fn new(job: &Stored<'_>) -> Self {
-        let (stamp, header) = (job.stamp.and_then(|stamp| stamp.job), |name| job.record.header(name));
+        let stamp = job.stamp.and_then(|stamp| stamp.job);
+        let header = |name| job.record.header(name);
         // An edge copies the parent of its source.
         let is_derived = job.stamp.is_some_and(|stamp| stamp.source.edge_id != 0);
         Self {

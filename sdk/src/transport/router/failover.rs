@@ -115,7 +115,8 @@ impl Router {
 
     /// Starts to watch the server behind a new connection. A shared connection is watched once, by its owner.
     pub(super) fn watch(&self, connection: &Connection) {
-        let (welcome, address) = (connection.welcome(), connection.address());
+        let welcome = connection.welcome();
+        let address = connection.address();
         self.set_suspect(address, welcome.isolated);
         let has_peers = if self.is_websocket() { self.seeds.len() > 1 } else { !welcome.peer_addresses.is_empty() };
         let Some(link) = connection.own_link().filter(|_| has_peers) else { return };
@@ -342,7 +343,8 @@ mod tests {
 
     #[test]
     fn closes_of_an_isolated_node_become_rare_until_its_leaders_move() {
-        let (mut nodes, start) = (Nodes::default(), Instant::now());
+        let mut nodes = Nodes::default();
+        let start = Instant::now();
         let closes = |ms: &u64| nodes.should_close(1, u32::from(*ms < 9_000), start + Duration::from_millis(*ms));
         let closed_ms: Vec<_> = (0..10_000).step_by(100).filter(closes).collect();
         assert_eq!(closed_ms, [0, 500, 1_500, 3_500, 7_500, 9_000, 9_500]);

@@ -48,7 +48,8 @@ impl Router {
     ) -> Result<(Body, Bytes), Error> {
         let is_new = |stop: &wire::OperatorStop| stop.now && watch.latches.iter().all(|latch| latch.id != stop.id);
         loop {
-            let (request, deadline) = (Body::WatchStop(watch.clone().into()), until + self.options.attempt_timeout);
+            let request = Body::WatchStop(watch.clone().into());
+            let deadline = until + self.options.attempt_timeout;
             let response = match async { self.connection(server).await?.exchange(request, &[], deadline).await }.await {
                 Ok((Body::Error(error), _)) => Err(error.into()),
                 response => response,

@@ -124,7 +124,9 @@ impl Router {
             None => self.any().await?,
         };
         let mut others = self.seeds.iter();
-        let (mut next, mut best, mut rejection) = (Some(first), None, None);
+        let mut next = Some(first);
+        let mut best = None;
+        let mut rejection = None;
         while let Some(connection) = next.take() {
             let described = describe_at(&connection, &body, Instant::now() + attempt_timeout).await;
             match described.inspect(|description| self.record_partition_count(description)) {

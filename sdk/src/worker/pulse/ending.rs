@@ -75,7 +75,8 @@ impl Ending {
     /// Runs `hook` as soon as the pulse is interrupted, since the handler may be blocked. That is no evidence yet: the
     /// handler could start the hardware afterwards.
     pub(super) fn watch(&mut self, hook: SilenceHook, signal: PulseSignal) {
-        let (silencer, (watching, has_ended)) = (self.silencer.clone(), oneshot::channel());
+        let silencer = self.silencer.clone();
+        let (watching, has_ended) = oneshot::channel();
         self.watching = Some(watching);
         self.watcher = Some(tokio::spawn(async move {
             tokio::select! {
@@ -143,7 +144,8 @@ impl Ending {
         drop(self.activity);
         let Err(error) = self.silencer.call(request.clone()).await else { return };
         tracing::warn!(%error, "cannot report the end of a pulse; retrying");
-        let (silencer, unreported) = (Arc::downgrade(&self.silencer), self.unreported);
+        let silencer = Arc::downgrade(&self.silencer);
+        let unreported = self.unreported;
         tokio::spawn(async move {
             while let Some(silencer) = silencer.upgrade()
                 && silencer.call(request.clone()).await.is_err_and(|error| error.is_transient())

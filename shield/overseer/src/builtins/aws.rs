@@ -54,8 +54,10 @@ fn sha256(bytes: &[u8]) -> String {
 pub(super) fn sign_req(operands: &[Value]) -> Option<Value> {
     let [Value::Object(request), config @ Value::Object(_), time] = operands else { return None };
     let setting = |name: &str| config.member(name)?.text();
-    let (service, region) = (setting("aws_service")?, setting("aws_region")?);
-    let (access_key, secret_key) = (setting("aws_access_key")?, setting("aws_secret_access_key")?);
+    let service = setting("aws_service")?;
+    let region = setting("aws_region")?;
+    let access_key = setting("aws_access_key")?;
+    let secret_key = setting("aws_secret_access_key")?;
     let token = setting("aws_session_token").unwrap_or("");
     let time = iso_8601(time.int()?);
     if !request.keys().all(|name| name.text().is_some_and(|name| REQUEST_MEMBERS.contains(&name))) {

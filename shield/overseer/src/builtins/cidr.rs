@@ -39,7 +39,8 @@ fn contains(network: IpNet, address: u128) -> bool {
 }
 
 fn contains_network(network: IpNet, other: IpNet) -> bool {
-    let ((first, last), (other_first, other_last)) = (bounds(network), bounds(other));
+    let (first, last) = bounds(network);
+    let (other_first, other_last) = bounds(other);
     if !is_mapped(first) && !is_mapped(other_first) {
         return first <= other_first && other_last <= last;
     }
@@ -67,7 +68,8 @@ fn show(address: u128) -> String {
 
 pub(super) fn contains_matches(operands: &[Value]) -> Option<Value> {
     let [networks, addresses] = operands else { return None };
-    let (networks, addresses) = (indexed(networks)?, indexed(addresses)?);
+    let networks = indexed(networks)?;
+    let addresses = indexed(addresses)?;
     if networks.len().saturating_mul(addresses.len()) > WORK_MAX / 16 {
         return None;
     }

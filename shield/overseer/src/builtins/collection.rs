@@ -70,7 +70,9 @@ fn is_array_subset(whole: &[Value], part: &[Value]) -> Option<bool> {
 
 pub(super) fn range_step(operands: &[Value]) -> Option<Value> {
     let [first, last, step] = operands else { return None };
-    let (first, last, step) = (first.number()?.whole()?, last.number()?.whole()?, step.number()?.whole()?);
+    let first = first.number()?.whole()?;
+    let last = last.number()?.whole()?;
+    let step = step.number()?.whole()?;
     if step <= BigInt::ZERO {
         return None;
     }

@@ -137,7 +137,8 @@ fn check(name: &str, operands: &[Value]) -> Result<bool, &'static str> {
 
 #[test]
 fn mutated_calls_are_bounded_deterministic_and_do_not_panic() {
-    let (seed, case_count) = (setting("BUILTIN_SEED", 1), setting("BUILTIN_CASES", 60));
+    let seed = setting("BUILTIN_SEED", 1);
+    let case_count = setting("BUILTIN_CASES", 60);
     let corpus = corpus();
     let names =
         include_str!("../builtins.rs").lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
@@ -146,7 +147,8 @@ fn mutated_calls_are_bounded_deterministic_and_do_not_panic() {
 
     let values = Value::parse(VALUES).unwrap().array().unwrap().to_vec();
     let mut mutator = Mutator { state: seed, values, fragments: FRAGMENTS.split(' ').collect() };
-    let (mut defined_count, mut failures) = (0, Vec::new());
+    let mut defined_count = 0;
+    let mut failures = Vec::new();
     for (name, calls) in &corpus {
         for _ in 0..case_count {
             let mut operands = mutator.pick(calls).clone();

@@ -21,7 +21,8 @@ pub(super) fn quote_meta(operands: &[Value]) -> Option<Value> {
 
 pub(super) fn globs_match(operands: &[Value]) -> Option<Value> {
     let [Value::String(left), Value::String(right)] = operands else { return None };
-    let (left, right) = (tokens(left)?, tokens(right)?);
+    let left = tokens(left)?;
+    let right = tokens(right)?;
     let Some((left, right)) = trim(&left, &right) else { return Some(false.into()) };
     let mut search = Search { step_count: 0 };
     let found = search.normal(left, right);
@@ -137,7 +138,8 @@ fn trim<'a>(left: &'a [Token], right: &'a [Token]) -> Option<(&'a [Token], &'a [
         start += 1;
     }
     start = start.saturating_sub(1);
-    let (mut left_end, mut right_end) = (left.len(), right.len());
+    let mut left_end = left.len();
+    let mut right_end = right.len();
     while left_end > start && right_end > start && once(&left[left_end - 1]) && once(&right[right_end - 1]) {
         if !left[left_end - 1].intersects(&right[right_end - 1]) {
             return None;

@@ -85,7 +85,8 @@ pub(super) fn schema_is_valid(operands: &[Value]) -> Option<Value> {
 
 fn validated(operands: &[Value]) -> Option<[Value; 2]> {
     let [query, schema] = operands else { return None };
-    let (query, document) = (query_document(query)?, schema_document(schema)?);
+    let query = query_document(query)?;
+    let document = schema_document(schema)?;
     query::check(&query, &Schema::new(&document)?)?;
     Some([pruned(&query), pruned(&document)])
 }

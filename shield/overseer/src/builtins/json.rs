@@ -15,7 +15,9 @@ pub(super) fn pointer_escape(operands: &[Value]) -> Option<Value> {
 
 pub(super) fn marshal_with_options(operands: &[Value]) -> Option<Value> {
     let [value, Value::Object(options)] = operands else { return None };
-    let (mut prefix, mut indent, mut pretty) = (None, None, None);
+    let mut prefix = None;
+    let mut indent = None;
+    let mut pretty = None;
     for (name, option) in options {
         match name.text()? {
             "prefix" => prefix = Some(option.text()?),

@@ -102,8 +102,10 @@ fn verify(operands: &[Value], algorithm: &str) -> Option<Value> {
         let key = PublicKey::Secret(key.as_bytes().to_vec());
         return Some(key.verifies(algorithm, signed.as_bytes(), &signature).into());
     }
-    let (token, keys) = (Token::parse(text)?, verifying_keys(key)?);
-    let (signature, named) = (token.signature()?, token.text("alg")?);
+    let token = Token::parse(text)?;
+    let keys = verifying_keys(key)?;
+    let signature = token.signature()?;
+    let named = token.text("alg")?;
     check_header(&token)?;
     let verifies =
         |key: &VerifyingKey| !key.is_private && key.key.verifies(algorithm, token.signed.as_bytes(), &signature);
@@ -149,7 +151,8 @@ impl<'a> Constraints<'a> {
     }
 
     fn is_signed(&self, token: &Token<'_>, algorithm: &str) -> Option<bool> {
-        let (signed, signature) = (token.signed.as_bytes(), token.signature()?);
+        let signed = token.signed.as_bytes();
+        let signature = token.signature()?;
         Some(match &self.keys {
             Some(keys) => token.is_signed(algorithm, keys, |key| key.key.verifies(algorithm, signed, &signature)),
             None => PublicKey::Secret(self.secret.as_bytes().to_vec()).verifies(algorithm, signed, &signature),

@@ -135,7 +135,9 @@ pub(super) fn split(operands: &[Value]) -> Option<Value> {
     if text.is_empty() && !pattern.is_empty() {
         return Some([""].into_iter().collect());
     }
-    let (mut parts, mut start, mut end) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
     compiled.for_each_match(text, usize::MAX, |captures| {
         let found = captures.get_match();
         end = found.start();
@@ -154,7 +156,8 @@ pub(super) fn split(operands: &[Value]) -> Option<Value> {
 pub(super) fn replace(operands: &[Value]) -> Option<Value> {
     let [Value::String(text), Value::String(pattern), Value::String(template)] = operands else { return None };
     let compiled = Pattern::compile(pattern)?;
-    let (mut out, mut end) = (String::new(), 0);
+    let mut out = String::new();
+    let mut end = 0;
     compiled.for_each_match(text, usize::MAX, |captures| {
         let found = captures.get_match();
         out.push_str(&text[end..found.start()]);
@@ -172,7 +175,10 @@ pub(super) fn template_match(operands: &[Value]) -> Option<Value> {
         return None;
     };
     let (&[open], &[close]) = (open.as_bytes(), close.as_bytes()) else { return None };
-    let (mut pattern, mut end, mut start, mut depth) = ("^".to_owned(), 0, 0, 0);
+    let mut pattern = "^".to_owned();
+    let mut end = 0;
+    let mut start = 0;
+    let mut depth = 0;
     for (at, byte) in template.bytes().enumerate() {
         if byte == open {
             depth += 1;

@@ -7,7 +7,8 @@ use crate::{Event, Input, Policy, Settings, Verdict};
 fn results_match_opa() {
     let path = std::env::var("BUILTIN_CALLS").unwrap_or("tests/builtins/calls.jsonl".to_owned());
     let calls = std::fs::read_to_string(path).unwrap();
-    let (mut count, mut mismatches) = (0, Vec::new());
+    let mut count = 0;
+    let mut mismatches = Vec::new();
     for line in calls.lines() {
         let (name, operands, expected): (String, Vec<String>, Option<String>) = serde_json::from_str(line).unwrap();
         let operands: Vec<_> = operands.iter().map(|text| Value::parse(text).expect(text)).collect();
@@ -242,7 +243,9 @@ fn opa_conformance_cases_pass() {
     let directory = std::env::var("CONFORMANCE_CASES").expect("CONFORMANCE_CASES names the directory of the modules");
     let cases = std::fs::read_to_string(format!("{directory}/cases.jsonl")).unwrap();
     let settings = Settings { input: Input::Payload, fuel: u64::MAX, time_ms: 60_000, ..Settings::default() };
-    let (mut count, mut mismatches, mut policy) = (0, Vec::new(), None);
+    let mut count = 0;
+    let mut mismatches = Vec::new();
+    let mut policy = None;
     for line in cases.lines() {
         let (module, case, fails): (String, String, bool) = serde_json::from_str(line).unwrap();
         let policy = match &mut policy {

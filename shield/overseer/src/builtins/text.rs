@@ -6,7 +6,9 @@ use super::{Value, WORK_MAX};
 pub(super) fn indexof_n(operands: &[Value]) -> Option<Value> {
     let [Value::String(text), Value::String(needle)] = operands else { return None };
     let first = needle.chars().next()?.len_utf8();
-    let (mut found, mut start, mut character_count) = (Vec::new(), 0, 0);
+    let mut found = Vec::new();
+    let mut start = 0;
+    let mut character_count = 0;
     while let Some(at) = text[start..].find(needle.as_str()) {
         character_count += text[start..start + at].chars().count();
         found.push(Value::from(character_count));

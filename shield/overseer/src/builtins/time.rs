@@ -91,12 +91,16 @@ pub(super) fn add_date(operands: &[Value]) -> Option<Value> {
 /// Years, months, days, hours, minutes and seconds between two times.
 pub(super) fn diff(operands: &[Value]) -> Option<Value> {
     let [left, right] = operands else { return None };
-    let (left, right) = (Moment::new(left)?, Moment::new(right)?);
+    let left = Moment::new(left)?;
+    let right = Moment::new(right)?;
     let right = Moment { zone: left.zone.clone(), ..right };
     let (first, last) = if left.time > right.time { (right, left) } else { (left, right) };
-    let (first, last) = (first.civil(), last.civil());
+    let first = first.civil();
+    let last = last.civil();
     let mut seconds = last.seconds - first.seconds;
-    let (mut years, mut months, mut days) = (last.year - first.year, last.month - first.month, last.day - first.day);
+    let mut years = last.year - first.year;
+    let mut months = last.month - first.month;
+    let mut days = last.day - first.day;
     if seconds < 0 {
         seconds += moment::DAY_SECONDS;
         days -= 1;

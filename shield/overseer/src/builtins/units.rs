@@ -27,7 +27,8 @@ pub(super) fn parse(operands: &[Value]) -> Option<Value> {
     };
     let decimal = Decimal::parse_within(amount, EXPONENT_MAX)?;
     let (numerator, denominator) = decimal.ratio();
-    let (numerator, denominator) = (numerator * factor, denominator * divisor);
+    let numerator = numerator * factor;
+    let denominator = denominator * divisor;
     if &numerator % &denominator == BigUint::ZERO {
         return Some(BigInt::from_biguint(decimal.sign(), numerator / denominator).into());
     }
@@ -72,9 +73,11 @@ fn round(numerator: &BigUint, denominator: &BigUint) -> (BigUint, i64) {
     }
     let shift = (denominator.bits() + 66).saturating_sub(numerator.bits());
     let scaled = numerator << shift;
-    let (quotient, rest) = (&scaled / denominator, &scaled % denominator);
+    let quotient = &scaled / denominator;
+    let rest = &scaled % denominator;
     let extra = quotient.bits().saturating_sub(64);
-    let (mut mantissa, cut) = (&quotient >> extra, &quotient & ((BigUint::from(1u8) << extra) - 1u8));
+    let mut mantissa = &quotient >> extra;
+    let cut = &quotient & ((BigUint::from(1u8) << extra) - 1u8);
     let half = (BigUint::from(1u8) << extra) >> 1u8;
     if cut > half || (cut == half && extra > 0 && (rest != BigUint::ZERO || mantissa.bit(0))) {
         mantissa += 1u8;

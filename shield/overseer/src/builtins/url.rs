@@ -54,7 +54,8 @@ fn escape(text: &str, component: Component) -> String {
 
 /// `None` if the result is not valid UTF-8, because it cannot be passed to the module.
 fn unescape(text: &str, component: Component) -> Option<String> {
-    let (mut out, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    let mut out = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
     while let [byte, tail @ ..] = rest {
         rest = tail;
         match byte {
@@ -195,10 +196,12 @@ fn host(scheme: &str, authority: &str) -> Option<String> {
         }
     }
     let end = host.rfind(']')?;
-    let (address, port) = (&host[1..end], &host[end + 1..]);
+    let address = &host[1..end];
+    let port = &host[end + 1..];
     // `%25` starts the IPv6 zone, which allows more escapes.
     let (address, zone) = address.split_at(address.find("%25").unwrap_or(address.len()));
-    let (address, zone) = (unescape(address, Component::Host)?, unescape(zone, Component::User)?);
+    let address = unescape(address, Component::Host)?;
+    let zone = unescape(zone, Component::User)?;
     let is_host_valid = address.parse::<Ipv6Addr>().is_ok() && is_port(port) && zone != "%";
     is_host_valid.then(|| format!("[{address}{zone}]{port}"))
 }
@@ -264,7 +267,8 @@ pub(super) fn decode_object(operands: &[Value]) -> Option<Value> {
             continue;
         }
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-        let (name, value) = (unescape(name, Component::Query)?, unescape(value, Component::Query)?);
+        let name = unescape(name, Component::Query)?;
+        let value = unescape(value, Component::Query)?;
         if let Value::Array(values) = parameters.entry(name.into()).or_insert_with(|| Value::Array(Vec::new())) {
             values.push(value.into());
         }

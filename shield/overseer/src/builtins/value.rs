@@ -81,10 +81,11 @@ impl Ord for Number {
         if let (Number::Int(left), Number::Int(right)) = (self, other) {
             return left.cmp(right);
         }
-        let ((left_negative, left_magnitude, left), (right_negative, right_magnitude, right)) =
-            (self.parts(), other.parts());
+        let (left_negative, left_magnitude, left) = self.parts();
+        let (right_negative, right_magnitude, right) = other.parts();
         let sign = |negative: bool, digits: &[u8]| if digits.is_empty() { 0 } else { 1 - 2 * i32::from(negative) };
-        let (left_sign, right_sign) = (sign(left_negative, &left), sign(right_negative, &right));
+        let left_sign = sign(left_negative, &left);
+        let right_sign = sign(right_negative, &right);
         let size = (left_magnitude, left).cmp(&(right_magnitude, right));
         left_sign.cmp(&right_sign).then(if left_negative { size.reverse() } else { size })
     }
@@ -218,7 +219,8 @@ impl Reader<'_> {
 
     fn object_or_set(&mut self, depth: usize) -> Option<Value> {
         self.take("{");
-        let (mut members, mut items) = (BTreeMap::new(), BTreeSet::new());
+        let mut members = BTreeMap::new();
+        let mut items = BTreeSet::new();
         if self.take("}") {
             return Some(Value::Object(members));
         }

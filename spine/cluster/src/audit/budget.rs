@@ -59,7 +59,8 @@ impl Budgets {
             self.period_end = Some(now + PERIOD);
             self.used.clear();
         }
-        let (key, subject) = ((session.tenant.clone(), outcome), short_name(&session.subject));
+        let key = (session.tenant.clone(), outcome);
+        let subject = short_name(&session.subject);
         let (tenant, subject) = if self.used.len() >= BUDGET_COUNT_MAX && !self.used.contains_key(&key) {
             ("", "")
         } else {
@@ -96,7 +97,8 @@ mod tests {
 
     #[test]
     fn denials_are_limited_per_subject_and_tenant_and_changes_are_not() {
-        let (mut budgets, now) = (Budgets::default(), Instant::now());
+        let mut budgets = Budgets::default();
+        let now = Instant::now();
         let counts: Vec<_> =
             (0..12).map(|number| admitted(&mut budgets, ("acme", &number.to_string()), Outcome::Denied, now)).collect();
         assert_eq!(counts, [&[20; 10][..], &[0, 0]].concat());

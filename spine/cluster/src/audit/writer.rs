@@ -49,7 +49,8 @@ impl Writer {
     /// topic that has been unavailable for a while.
     pub(super) async fn write(&self, record: Record, wait: Duration) -> bool {
         let Ok(permit) = self.sender.try_reserve() else { return false };
-        let (now, since) = (Instant::now(), *self.writing_since.lock().unwrap_or_else(PoisonError::into_inner));
+        let now = Instant::now();
+        let since = *self.writing_since.lock().unwrap_or_else(PoisonError::into_inner);
         let deadline = (now + wait).min(since.unwrap_or(now) + STORE_TIMEOUT);
         let (reply, stored) = oneshot::channel();
         self.pending.inc();

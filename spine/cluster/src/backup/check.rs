@@ -54,8 +54,10 @@ impl Backups {
     }
 
     pub(super) async fn run_checks(&self) {
-        let (mut requests, mut published) = (self.check_requests.subscribe(), self.router.metadata.watch());
-        let (interval, mut is_retry) = (Duration::from_millis(self.node.config.check_interval_ms), false);
+        let mut requests = self.check_requests.subscribe();
+        let mut published = self.router.metadata.watch();
+        let interval = Duration::from_millis(self.node.config.check_interval_ms);
+        let mut is_retry = false;
         let mut read_losses = BTreeSet::new();
         loop {
             let claimed = published.wait_for(|now| now.state.archive().is_some_and(|archive| archive.claimed)).await;
@@ -139,7 +141,8 @@ impl Backups {
         if self.with_check(|status| status.time_ms == 0) {
             self.note_check(&last);
         }
-        let (is_paced, mut suspects) = (requested.is_none(), requested.unwrap_or_default());
+        let is_paced = requested.is_none();
+        let mut suspects = requested.unwrap_or_default();
         suspects.extend(read_losses.iter().cloned());
         // A known loss ends only when the object matches its checksum again.
         suspects.extend(last.lost.into_iter().map(|lost| lost.name));

@@ -24,7 +24,8 @@ const CONCURRENT_COUNT: usize = 64;
 
 /// The metadata, and a manifest that lists the partitions. The registry of live operators is left out.
 pub fn snapshot(state: &MetadataState, time_ms: u64) -> wire::MetadataBackup {
-    let (mut partitions, mut last_groups) = (Vec::new(), Vec::new());
+    let mut partitions = Vec::new();
+    let mut last_groups = Vec::new();
     for topic in state.topics().filter(|topic| topic.config.name != OPERATOR_TOPIC) {
         for (number, placement) in topic.partitions.iter().enumerate() {
             let name = format!("{}/{}/{number}", topic.config.tenant, topic.config.name);
@@ -65,7 +66,9 @@ pub(super) async fn run(
     let moment = router.metadata.published();
     let wire::MetadataBackup { manifest, metadata, last_groups } = snapshot(&moment.state, time_ms);
     let mut manifest = manifest.unwrap_or_default();
-    let (mut results, mut first, mut last) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut results = BTreeMap::new();
+    let mut first = Vec::new();
+    let mut last = Vec::new();
     for partition in &manifest.partitions {
         if partition.recoveries > 0 && !checkpoints.contains_key(&partition.group) {
             // Its entries alone do not give its state.

@@ -88,8 +88,9 @@ impl Counts {
 
     /// The figures, if more than a tenth of the canary's jobs are over the latency limit.
     pub(super) fn excess_latency(&self, limits: &CanaryLimits, evidence: Evidence) -> Option<String> {
-        let (count, old_count, limit_ms) =
-            (run_time_count(&self.canary), run_time_count(&self.old), self.latency_limit_ms(limits));
+        let count = run_time_count(&self.canary);
+        let old_count = run_time_count(&self.old);
+        let limit_ms = self.latency_limit_ms(limits);
         let slow_count = count_slower_than(&self.canary, limit_ms);
         let is_over = match evidence {
             Evidence::Any => old_count > 0 && slow_count * 10 > count,
@@ -104,7 +105,8 @@ impl Counts {
                     )
             }
         };
-        let (ms, old_ms) = (quantile_ms(&self.canary, 0.9), quantile_ms(&self.old, 0.9));
+        let ms = quantile_ms(&self.canary, 0.9);
+        let old_ms = quantile_ms(&self.old, 0.9);
         is_over.then(|| {
             format!(
                 "its p90 run time is {ms:.0} ms in {count} jobs and the old version's {old_ms:.0} ms, the limit is \
@@ -126,7 +128,8 @@ fn failure_count(counts: &AttemptCounts) -> u64 {
 /// A likelihood-ratio test of whether the `new` proportion is more than `margin` above the `old` one. Each is given as
 /// hits and trials.
 pub(super) fn exceeds(new: (f64, f64), old: (f64, f64), margin: f64, ratio_min: f64) -> bool {
-    let (mut low, mut high) = (old.0 / old.1, new.0 / new.1.max(1.0) - margin);
+    let mut low = old.0 / old.1;
+    let mut high = new.0 / new.1.max(1.0) - margin;
     if high <= low {
         return false;
     }

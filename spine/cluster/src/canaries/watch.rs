@@ -159,7 +159,8 @@ impl Watch {
         let failures = |it: &Counts| it.excess_failures(limits, evidence);
         let check = |it: &Counts| failures(it).or(it.excess_latency(limits, evidence).filter(|_| stays_slow));
         let with_overdue = || {
-            let ((count, text), mut counts) = (self.overdue(limits, &observed.running)?, self.total.clone());
+            let (count, text) = self.overdue(limits, &observed.running)?;
+            let mut counts = self.total.clone();
             counts.canary.jobs += count;
             counts.canary.failures += count;
             Some(format!("it hung: {text}; with those, {}", failures(&counts)?))
@@ -171,7 +172,8 @@ impl Watch {
     fn check_workers(&mut self, grace: Duration, observed: &Observed, elapsed: Duration) -> Option<String> {
         let seen = &observed.pools;
         add_pools(&mut self.pools, seen);
-        let (missing, without_workers) = (std::mem::take(&mut self.missing), std::mem::take(&mut self.without_workers));
+        let missing = std::mem::take(&mut self.missing);
+        let without_workers = std::mem::take(&mut self.without_workers);
         let longer = |time: Option<&Duration>| time.map_or(Duration::ZERO, |time| *time + elapsed);
         let mut absent = BTreeMap::new();
         for group in self.groups.iter().filter(|group| !has_workers(seen, group, true)) {
@@ -274,7 +276,8 @@ mod tests {
             [(jobs(7, 7, 9), 9, "failed 7 of 7"), (jobs(2, 0, 900), 9, "p90"), (jobs(26, 0, 9), 5_000, "3 of its jobs")]
         {
             let running = Counts { canary: jobs(3, 0, running_ms), ..Default::default() };
-            let (mut watch, observed) = (Watch::default(), Observed { running, ..round(jobs(17, 0, 9), finished) });
+            let mut watch = Watch::default();
+            let observed = Observed { running, ..round(jobs(17, 0, 9), finished) };
             assert!(watch.update(&CANARY_LIMITS_DEFAULT, &observed, Duration::ZERO).is_none());
             assert!(watch.objection(&CANARY_LIMITS_DEFAULT, &observed.running).unwrap().contains(text));
             assert_eq!(watch.objection(&higher, &observed.running), None);

@@ -175,14 +175,16 @@ fn preferred(at: &wire::PartitionPlacement) -> Option<u64> {
 /// Returns the partitions that are on their preferred leader and that any of their nodes could lead now, and the
 /// number of partitions that are led elsewhere but could be transferred back.
 fn settled(state: &MetadataState, statuses: &BTreeMap<u64, ReplicaStatus>) -> (HashSet<u64>, usize) {
-    let (mut healthy_counts, mut leaders) = (HashMap::<u64, usize>::new(), HashMap::<u64, u64>::new());
+    let mut healthy_counts = HashMap::<u64, usize>::new();
+    let mut leaders = HashMap::<u64, u64>::new();
     for (node, replica_status) in statuses.iter().filter(|(_, replica_status)| replica_status.may_lead) {
         for group in &replica_status.healthy {
             *healthy_counts.entry(*group).or_default() += 1;
         }
         leaders.extend(replica_status.in_sync.iter().map(|group| (*group, *node)));
     }
-    let (mut settled, mut displaced_count) = (HashSet::new(), 0);
+    let mut settled = HashSet::new();
+    let mut displaced_count = 0;
     for at in state.topics().flat_map(|topic| &topic.partitions) {
         let Some(leader) = leaders.get(&at.group) else { continue };
         if preferred(at) != Some(*leader) {
@@ -298,7 +300,8 @@ impl<'a> Preferences<'a> {
             if count < self.count(last.to) + 2 {
                 return None;
             }
-            let (mut path, mut at) = (Vec::new(), last.to);
+            let mut path = Vec::new();
+            let mut at = last.to;
             while let Some(step) = reached.iter().find(|step| step.to == at) {
                 path.push(*step);
                 at = step.from;
@@ -345,7 +348,8 @@ impl<'a> Preferences<'a> {
 /// Breadth-first search from `source`: returns the step that leads to each reachable node, nearest first.
 fn reach(steps: &BTreeMap<u64, BTreeMap<u64, usize>>, source: u64) -> Vec<Step> {
     let mut reached = Vec::<Step>::new();
-    let (mut next, mut visited_count) = (Some(source), 0);
+    let mut next = Some(source);
+    let mut visited_count = 0;
     while let Some(from) = next {
         for (to, index) in steps.get(&from).into_iter().flatten() {
             if *to != source && reached.iter().all(|step| step.to != *to) {
@@ -366,7 +370,8 @@ mod tests {
 
     /// Builds a state from topics, given as the replica nodes of each partition.
     fn placed(topics: &[&[&[u64]]]) -> MetadataState {
-        let (mut group, mut replica) = (0, 100);
+        let mut group = 0;
+        let mut replica = 100;
         let mut state = wire::MetadataState::default();
         for (number, partitions) in topics.iter().enumerate() {
             let mut partition = |nodes: &&[u64]| {

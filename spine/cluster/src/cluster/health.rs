@@ -78,7 +78,8 @@ pub struct Health {
 
 impl Health {
     pub fn new(node: NodeId, clock: Clock, store: Store, token_keys: TokenKeys) -> Self {
-        let (wall_ms, started) = (clock.now_ms(), Instant::now());
+        let wall_ms = clock.now_ms();
+        let started = Instant::now();
         Self {
             node,
             clock,
@@ -102,22 +103,23 @@ impl Health {
     /// Milliseconds since 1970, from the local clock or, if that is wrong, from the other nodes' clocks. A jump since
     /// the last clock check is ignored.
     pub fn now_ms(&self) -> u64 {
-        let (wall_ms, monotonic_ms) =
-            (self.clock.now_ms(), self.base_ms.load(Relaxed).saturating_add(self.elapsed_ms()));
+        let wall_ms = self.clock.now_ms();
+        let monotonic_ms = self.base_ms.load(Relaxed).saturating_add(self.elapsed_ms());
         if wall_ms.abs_diff(monotonic_ms) > ERROR_MS_MAX.unsigned_abs() { monotonic_ms } else { wall_ms }
     }
 
     /// As [`Self::now_ms`], but without a forward jump that most clocks have made recently.
     pub fn retention_time_ms(&self) -> u64 {
-        let (now_ms, settled_ms) =
-            (self.now_ms(), self.settled_base_ms.load(Relaxed).saturating_add(self.elapsed_ms()));
+        let now_ms = self.now_ms();
+        let settled_ms = self.settled_base_ms.load(Relaxed).saturating_add(self.elapsed_ms());
         if now_ms.saturating_sub(settled_ms) > ERROR_MS_MAX.unsigned_abs() { settled_ms } else { now_ms }
     }
 
     /// Lower and upper bounds on the current time, in the unit of [`Self::now_ms`]. They differ if another clock
     /// disagrees with the local one and it is unknown which is right.
     pub fn times_ms(&self) -> (u64, u64) {
-        let (own_ms, other_ms) = (self.now_ms(), self.other_ms.load(Relaxed));
+        let own_ms = self.now_ms();
+        let other_ms = self.other_ms.load(Relaxed);
         let other_ms = own_ms.saturating_add_signed(other_ms);
         (own_ms.min(other_ms), own_ms.max(other_ms))
     }
@@ -238,7 +240,8 @@ impl Health {
 
     /// Records the other nodes' reports and checks the local clock against them.
     pub(super) fn record(&self, reports: Vec<(NodeId, PeerHealth)>) {
-        let (wall_ms, elapsed_ms) = (self.clock.now_ms(), self.elapsed_ms());
+        let wall_ms = self.clock.now_ms();
+        let elapsed_ms = self.elapsed_ms();
         let ahead_ms = {
             let mut others = self.lock_others();
             others.extend(reports);

@@ -292,8 +292,8 @@ impl Readiness {
     fn replacements_in_progress(&self, state: &MetadataState) -> Option<String> {
         let lost = self.lost_groups(state);
         let is_copying = |at: &&wire::PartitionPlacement| {
-            let (settled, replica) =
-                (at.replicas.iter().find(|at| at.node == self.router.node.0), replica_on(at, self.router.node.0));
+            let settled = at.replicas.iter().find(|at| at.node == self.router.node.0);
+            let replica = replica_on(at, self.router.node.0);
             let (Some(settled), Some(replica)) = (settled, replica) else { return false };
             if self.router.halted.is_stopped(at) || self.router.halted.is_halted_on(self.router.node, GroupId(at.group))
             {

@@ -107,7 +107,8 @@ impl UnsafeRecovery {
     /// [`RecoverError`]; nothing was changed.
     pub fn plan(config: &Config, lost: BTreeSet<u64>, keeper: Option<u64>) -> Result<Self, RecoverError> {
         let argument_error = |flag, problem: String| RecoverError::Argument { flag, problem };
-        let (node, path) = (config.node_id(), config.data.clone());
+        let node = config.node_id();
+        let path = config.data.clone();
         let keeper = NodeId(keeper.unwrap_or(node.0));
         let identity = Identity { cluster: config.cluster.clone(), node };
         let store = Store::open(&config.data, identity, Options::default())?;

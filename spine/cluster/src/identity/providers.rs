@@ -48,7 +48,8 @@ impl KeyFetcher {
         let Some(unknown) = self.identity.refetch_signals.get(&issuer.issuer) else { return };
         let mut leadership = self.metadata.group().watch();
         // A token bucket: when each of the next two requests for an unknown key may be made.
-        let (mut retry_at, mut unknown_at) = (Instant::now(), [Instant::now(); 2]);
+        let mut retry_at = Instant::now();
+        let mut unknown_at = [Instant::now(); 2];
         // Outlives changes of the leader, during which the first tokens of a new cluster arrive.
         let mut is_wanted = false;
         loop {

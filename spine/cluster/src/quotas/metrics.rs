@@ -24,8 +24,11 @@ impl fmt::Debug for QuotaMetrics {
 impl Collector for QuotaMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let metadata = &self.0.metadata;
-        let (state, is_leader) = (&metadata.published().state, metadata.group().is_ready());
-        let (mut used, mut limits, mut exceeded) = (Vec::new(), Vec::new(), Vec::new());
+        let state = &metadata.published().state;
+        let is_leader = metadata.group().is_ready();
+        let mut used = Vec::new();
+        let mut limits = Vec::new();
+        let mut exceeded = Vec::new();
         for quota in state.quotas() {
             let tenant = self.0.tenant(&quota.tenant);
             let usage = is_leader.then(|| total_usage(state, &quota.tenant, &tenant.usage_by_node()));

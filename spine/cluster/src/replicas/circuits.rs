@@ -35,7 +35,8 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
     };
     let losses = |topic: &Arc<Topic>| topic.partitions.iter().map(|at| u64::from(at.recoveries)).sum::<u64>();
     let spec = current(circuit).edges.iter().find(|spec| spec.name == edge.name)?;
-    let (from, to) = (topic(&spec.from)?, topic(&spec.to)?);
+    let from = topic(&spec.from)?;
+    let to = topic(&spec.to)?;
     let definition = wire::EdgeDefinition {
         revision: edge.revision,
         circuit: circuit.name.clone(),

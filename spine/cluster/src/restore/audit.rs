@@ -13,8 +13,8 @@ use crate::audit::restore_record;
 impl Plan {
     /// Appends a record for each tenant to the audit topic. Only that of the system tenant names the source.
     pub(super) async fn audit(&mut self, own: &Archive, node: NodeId, now_ms: u64) -> Result<(), RestoreError> {
-        let (name, restored) =
-            (format!("{SYSTEM_TENANT}/{AUDIT_TOPIC}/0"), self.manifest.restored.clone().unwrap_or_default());
+        let name = format!("{SYSTEM_TENANT}/{AUDIT_TOPIC}/0");
+        let restored = self.manifest.restored.clone().unwrap_or_default();
         let mut partitions = self.manifest.partitions.iter_mut().zip(&mut self.checkpoints);
         let (partition, checkpoint) = partitions
             .find(|(partition, _)| partition.name == name)
@@ -24,7 +24,8 @@ impl Plan {
 
         let configs = self.metadata.topics.iter().filter_map(|topic| topic.config.as_ref());
         let tenants: BTreeSet<_> = configs.map(|config| config.tenant.as_str()).collect();
-        let (index, mut entries) = (partition.index.get_or_insert_default(), Vec::new());
+        let index = partition.index.get_or_insert_default();
+        let mut entries = Vec::new();
         let term = checkpoint.applied.unwrap_or_default().term;
         for tenant in tenants {
             let mut parameters = json!({ "backup": restored.backup_number, "backup_time_ms": restored.backup_time_ms });

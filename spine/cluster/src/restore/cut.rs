@@ -271,7 +271,9 @@ mod tests {
         let metadata = metadata();
         let topic = metadata.topic("acme", "a.jobs").unwrap();
         let tail = |name: &str, next_offset, entries| {
-            let (name, class, results_topic) = (name.into(), "jobs".into(), "a.results".into());
+            let name = name.into();
+            let class = "jobs".into();
+            let results_topic = "a.results".into();
             let config = wire::TopicConfig { name, class, results_topic, attempts_max: 1, ..(*topic.config).clone() };
             let mut topic = Topic::clone(topic);
             topic.config = config.into();
@@ -306,11 +308,13 @@ mod tests {
             let class = TopicClass::of(name).name().into();
             topic.config = wire::TopicConfig { name: name.into(), class, ..(*topic.config).clone() }.into();
             let checkpoint = wire::Checkpoint { next_offset, ..Default::default() };
-            let (backup, later) = (PartitionBackup::default(), vec![(Extent::default(), entries)]);
+            let backup = PartitionBackup::default();
+            let later = vec![(Extent::default(), entries)];
             Tail { backup, topic: topic.into(), partition: 0, checkpoint, earlier: Vec::new(), later }
         };
         let kept_count = |step: &str, scope| {
-            let (mut builder, headers) = (BatchBuilder::new(), vec![(HANDOVER_HEADER.to_owned(), step.to_owned())]);
+            let mut builder = BatchBuilder::new();
+            let headers = vec![(HANDOVER_HEADER.to_owned(), step.to_owned())];
             builder.push(&Record { schema: HANDOVER_SCHEMA.into(), headers, ..Default::default() }).unwrap();
             let result = builder.build(Compression::None, None);
             let mut tails = [tail("b.results", 0, vec![result]), tail("a.jobs", 1, Vec::new())];

@@ -48,7 +48,8 @@ pub(super) fn settle(
     if config.class != TopicClass::Jobs.name() {
         return Ok(None);
     }
-    let (results, start) = (Results { cluster, tail }, state.log_start().map_or(0, |start| start.offset));
+    let results = Results { cluster, tail };
+    let start = state.log_start().map_or(0, |start| start.offset);
     for group in results.recent_groups()? {
         if state.queue(&group).is_none() {
             apply_to_queue(state, &group, [Command::Pass(wire::QueuePass { start, end: start, ..Default::default() })]);
@@ -93,7 +94,8 @@ pub(super) fn settle(
     let jobs =
         JobsCommand { pauses: vec![wire::QueuePause { group: String::new(), paused: true }], ..Default::default() };
     apply(state, wire::ControlRecord { rig: vec![release], jobs: Some(jobs), ..Default::default() });
-    let (partition, topic) = (&tail.backup.name, &config.name);
+    let partition = &tail.backup.name;
+    let topic = &config.name;
     Ok(Some(format!(
         "{partition}: {ended}. The exclusive queue is paused; check the hardware and what its budget has really spent, then \
          run `arqon queue resume {topic}`. It also has an open pulse, because the hardware may still be on; a gateway's \
@@ -151,7 +153,8 @@ fn end_open(cluster: &Restoring<'_>, tail: &Tail, state: &mut PartitionState) ->
         offsets
     };
     let mut open = if state.live_queues().next().is_none() { retained(0) } else { RoaringTreemap::new() };
-    let (mut delivered, mut ends) = (RoaringTreemap::new(), Vec::new());
+    let mut delivered = RoaringTreemap::new();
+    let mut ends = Vec::new();
     for (group, queue) in state.live_queues() {
         open |= retained(queue.floor()) - queue.settled_above_floor();
         delivered.extend(leases(queue).map(|(offset, _)| offset).chain(queue.pending().keys().copied()));
@@ -170,7 +173,8 @@ fn end_open(cluster: &Restoring<'_>, tail: &Tail, state: &mut PartitionState) ->
         apply_to_queue(state, &group, [Command::End(end)]);
     }
     // A delivered job gets its result through its queue. It is withdrawn only so that other groups skip it.
-    let (withdrawn, ended) = (withdrawals(state, &open, Some(&end)), (open & delivered).iter().collect());
+    let withdrawn = withdrawals(state, &open, Some(&end));
+    let ended = (open & delivered).iter().collect();
     apply_to_jobs(state, JobsCommand { withdrawn, ended, ..Default::default() });
     count
 }
@@ -207,7 +211,8 @@ impl Results<'_> {
     /// The live groups that got a job or wrote a result after the checkpoints. The checkpoint lacks a group that got its
     /// first job then, whose finished jobs would count as open.
     fn recent_groups(&self) -> Result<BTreeSet<String>, RestoreError> {
-        let (tail, mut groups) = (self.tail, BTreeSet::new());
+        let tail = self.tail;
+        let mut groups = BTreeSet::new();
         for record in tail.entries().filter_map(arqon_proto::Batch::control) {
             let commands = wire::ControlRecord::decode(record).map_err(failed)?.queue.into_iter();
             groups.extend(commands.filter(|it| matches!(it.command, Some(Command::Grant(_)))).map(|it| it.group));
@@ -233,7 +238,8 @@ impl Results<'_> {
 
     /// Jobs whose result says that they are dead-lettered, but whose dead letter the backup has missed. They stay open.
     fn without_dead_letter(&self, group: &str, from: u64) -> Result<RoaringTreemap, RestoreError> {
-        let (config, mut dead) = (&self.tail.topic.config, RoaringTreemap::new());
+        let config = &self.tail.topic.config;
+        let mut dead = RoaringTreemap::new();
         for stamps in self.recent_stamps() {
             let stamps = stamps?;
             let own = stamps.iter().filter(|stamp| stamp.source.topic == config.name && stamp.source.group == group);

@@ -21,7 +21,8 @@ pub(super) fn restored(
     ends: &BTreeMap<u64, u64>,
     warnings: &mut Vec<String>,
 ) -> wire::MetadataState {
-    let (old_count, count) = (state.nodes.len() as u32, nodes.len() as u32);
+    let old_count = state.nodes.len() as u32;
+    let count = nodes.len() as u32;
     // The first metadata replicas have the ids of their nodes.
     state.next_replica = nodes.iter().map(|info| info.node + 1).max().unwrap_or(1);
     let mut short_count = 0;
@@ -60,7 +61,8 @@ pub(super) fn restored(
         }
         for schedule in topic.schedules.iter_mut().filter(|schedule| !schedule.paused) {
             schedule.paused = true;
-            let (tenant, name) = (&config.tenant, &schedule.name);
+            let tenant = &config.tenant;
+            let name = &schedule.name;
             warnings.push(format!("{tenant}: the schedule {name} is paused; run `arqon schedule resume {name}`"));
         }
     }

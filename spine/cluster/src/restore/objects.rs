@@ -37,7 +37,8 @@ async fn loss(archive: &Archive, partition: &PartitionBackup) -> Result<Option<S
     };
     let listed = archive.partition_objects(partition.group).await?;
     let sizes: BTreeMap<_, _> = listed.into_iter().map(|object| (object.name, object.size)).collect();
-    let (mut count, mut first) = (0, None);
+    let mut count = 0;
+    let mut first = None;
     for extent in &extents {
         let object = object_of(extent);
         if sizes.get(&object.name) == Some(&object.size) {

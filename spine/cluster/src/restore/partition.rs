@@ -61,7 +61,8 @@ impl<'a> Restoring<'a> {
         only_tenant: Option<&str>,
         warnings: &mut Vec<String>,
     ) -> Result<(Vec<PartitionBackup>, Vec<wire::Checkpoint>), RestoreError> {
-        let (mut partitions, mut checkpoints) = (Vec::new(), Vec::new());
+        let mut partitions = Vec::new();
+        let mut checkpoints = Vec::new();
         for (key, tail) in &self.tails {
             let mut state = PartitionState::restore(&self.states[key].encode_to_vec()).map_err(failed)?;
             warnings.extend(jobs::settle(&self, tail, &mut state)?);
@@ -197,7 +198,8 @@ impl<'a> Restoring<'a> {
             stale: false,
             ..tail.backup.clone()
         };
-        let (version, applied) = (state.format, Some(wire::LogId { term, index }));
+        let version = state.format;
+        let applied = Some(wire::LogId { term, index });
         (
             partition,
             wire::Checkpoint {

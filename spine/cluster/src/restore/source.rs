@@ -54,7 +54,8 @@ impl RestoreSource {
         let Some(name) = stale_names(&newest).next().filter(|_| self.if_stale != IfStale::Accept) else {
             return Ok((newest, None));
         };
-        let (number, count) = (newest.number, stale_names(&newest).count());
+        let number = newest.number;
+        let count = stale_names(&newest).count();
         let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
         let problem = format!("backup {number} has stale partitions ({name}{others})");
         let accept = "`arqon cluster restore --if-stale accept` restores it, but results and derived events may be \

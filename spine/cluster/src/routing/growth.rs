@@ -100,7 +100,9 @@ async fn inbound_edges(statuses: &PartitionStatuses, target: &Topic) -> Vec<Inbo
             let Some(source) = state.topics_of(&circuit.tenant).find(|topic| topic.id == edge.from_topic) else {
                 continue;
             };
-            let (circuit, edge, source) = (circuit.name.clone(), edge.clone(), source.clone());
+            let circuit = circuit.name.clone();
+            let edge = edge.clone();
+            let source = source.clone();
             calls.push(async move {
                 let leaders = statuses.leader_statuses(&source).await;
                 InboundEdge { circuit, edge, source_partition_count: source.config.partitions, leaders }
@@ -154,7 +156,8 @@ pub async fn next_partition_count(
     logged: u32,
     wanted: u32,
 ) -> Option<u32> {
-    let (router, first_count) = (&statuses.router, topic.first_partition_count.max(1));
+    let router = &statuses.router;
+    let first_count = topic.first_partition_count.max(1);
     // No key moves to a partition that the topic was created with, or that is beyond the count.
     if router.metadata.published().state.format() < Feature::KeyOrder.format()
         || (logged == 0 && (partition < first_count || partition >= wanted))

@@ -62,7 +62,8 @@ impl std::fmt::Display for HaltedPartition {
 
 /// The halted partitions that have a replica here, for metrics, health endpoints and `cluster status`.
 pub fn halted_partitions(router: &Router) -> Vec<HaltedPartition> {
-    let (own, published) = (router.replicas.halted(), router.metadata.published());
+    let own = router.replicas.halted();
+    let published = router.metadata.published();
     if own.is_empty() && router.halted.read().is_empty() {
         return Vec::new();
     }
@@ -77,7 +78,8 @@ pub fn halted_partitions(router: &Router) -> Vec<HaltedPartition> {
                 }
                 None => continue,
             };
-            let (tenant, topic) = (topic.config.tenant.clone(), topic.config.name.clone());
+            let tenant = topic.config.tenant.clone();
+            let topic = topic.config.name.clone();
             halted.push(HaltedPartition { group: placement.group, tenant, topic, partition, reason });
         }
     }

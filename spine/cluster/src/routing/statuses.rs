@@ -131,7 +131,8 @@ impl PartitionStatuses {
                 .collect(),
             ..Default::default()
         };
-        let (statuses, mut users) = (self.ask_all(&request).await, Vec::new());
+        let statuses = self.ask_all(&request).await;
+        let mut users = Vec::new();
         // A leader that has lost its quorum may not know the newest references.
         let is_reachable = |node| self.router.host.peer_reachable(node);
         let mut placements = state.topics_of(&artifacts.tenant).flat_map(|topic| &topic.partitions);

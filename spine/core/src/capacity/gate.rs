@@ -132,9 +132,12 @@ impl Gate {
             let mut freed = pin!(self.freed.notified());
             freed.as_mut().enable();
             let retry_at = {
-                let (mut state, now, count_max) = (self.lock(), Instant::now(), self.count_max());
+                let mut state = self.lock();
+                let now = Instant::now();
+                let count_max = self.count_max();
                 if state.count < count_max {
-                    let (id, displacement) = (state.next_id, Arc::<Displacement>::default());
+                    let id = state.next_id;
+                    let displacement = Arc::<Displacement>::default();
                     (state.next_id, state.count) = (id + 1, state.count + 1);
                     state.displaceable.insert(id, (now + NEW_GRACE, displacement.clone()));
                     return Some(Permit { gate: self.clone(), id, displacement, tenant: None });
@@ -192,7 +195,8 @@ impl Permit {
     /// Makes the connection a session of `tenant`. With `is_rationed`, returns false if that would take a permit that is
     /// reserved for other tenants.
     pub fn authenticate(&mut self, tenant: &str, is_rationed: bool) -> bool {
-        let (mut state, count_max) = (self.gate.lock(), self.gate.count_max());
+        let mut state = self.gate.lock();
+        let count_max = self.gate.count_max();
         let reserve = count_max / TENANT_RESERVE_SHARE;
         let own_count = state.tenant_counts.get(tenant).copied().unwrap_or(0);
         if is_rationed && state.session_count >= count_max - reserve && own_count >= reserve / 2 {

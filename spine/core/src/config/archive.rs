@@ -106,7 +106,8 @@ impl Archive {
     pub(super) fn relative_to(self, folder: &Path) -> Self {
         let resolve = |file: Option<PathBuf>| file.map(|file| folder.join(file));
         let url = if self.url.contains("://") { self.url } else { folder.join(self.url).display().to_string() };
-        let (credentials_file, ca_file) = (resolve(self.credentials_file), resolve(self.ca_file));
+        let credentials_file = resolve(self.credentials_file);
+        let ca_file = resolve(self.ca_file);
         Self { url, credentials_file, ca_file, key_file: resolve(self.key_file), ..self }
     }
 

@@ -27,7 +27,8 @@ impl Keys {
         config.archive.as_ref().map(super::Archive::key).transpose()?;
         config.kafka.as_ref().map(super::Kafka::anonymous_token).transpose()?;
         let certificates = Certificates::open(config)?;
-        let (secret, verifier) = (config.secret()?, config.verifier()?);
+        let secret = config.secret()?;
+        let verifier = config.verifier()?;
         let alternate = config.cluster_secret_alternate_file.as_deref();
         let alternate_secret =
             alternate.map(|file| config.read_secret("cluster_secret_alternate_file", file)).transpose()?;

@@ -112,7 +112,8 @@ impl Tls {
         let read = |pem| CertificateDer::pem_slice_iter(pem).flatten().collect::<Vec<_>>();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(read(&files.ca));
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(ring::default_provider());
         let chain = read(&files.certificate);
         let Some((own, intermediates)) = chain.split_first() else { return Ok(None) };
         let now = UnixTime::since_unix_epoch(Duration::from_millis(clock::now_ms()));
@@ -171,7 +172,8 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             path
         };
-        let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let ca_key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate().unwrap();
         let mut ca = CertificateParams::new(Vec::new()).unwrap();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca_file = write("ca.pem", ca.self_signed(&ca_key).unwrap().pem());

@@ -61,7 +61,8 @@ impl From<Error> for wire::Error {
 
 impl From<wire::Error> for Error {
     fn from(mut wire_error: wire::Error) -> Self {
-        let (message, field) = (std::mem::take(&mut wire_error.message), std::mem::take(&mut wire_error.field));
+        let message = std::mem::take(&mut wire_error.message);
+        let field = std::mem::take(&mut wire_error.field);
         let retry_after_ms = wire_error.retry_after_ms;
         if let Some(quota) = QuotaKind::named(&field).filter(|_| wire_error.exact() == ErrorCode::QuotaExceeded) {
             let kind = ErrorKind::QuotaExceeded { quota, tenant: Box::default() };

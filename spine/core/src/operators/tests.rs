@@ -57,7 +57,8 @@ fn seen(at: Instant) -> Observation {
 
 #[test]
 fn an_operator_is_live_while_it_sends_heartbeats_and_its_expiry_is_reported() {
-    let (operators, start) = (Operators::default(), Instant::now());
+    let operators = Operators::default();
+    let start = Instant::now();
     let ada = session("acme", "execute:genesis");
     let admitted = |id: &str| operators.admit(&ada, id, "w").map_err(|error| error.kind);
     assert_eq!(admitted("g1"), Err(ErrorKind::NotFound));
@@ -79,7 +80,8 @@ fn an_operator_is_live_while_it_sends_heartbeats_and_its_expiry_is_reported() {
 
 #[test]
 fn instances_of_one_operator_expire_independently() {
-    let (operators, start) = (Operators::default(), Instant::now());
+    let operators = Operators::default();
+    let start = Instant::now();
     let ada = session("acme", "execute:genesis");
     let publish = |batch: Batch, at| operators.follow(&operators.rewrite(&ada, &batch, true).unwrap(), seen(at));
     for instance in ["one", "two", ""] {
@@ -118,7 +120,8 @@ fn a_late_heartbeat_restores_an_instance_that_expired_beside_a_live_one() {
 
 #[test]
 fn a_process_whose_registration_is_late_does_not_act_as_another_version() {
-    let (operators, ada) = (Operators::default(), session("acme", "execute:genesis"));
+    let operators = Operators::default();
+    let ada = session("acme", "execute:genesis");
     let first = operators.rewrite(&ada, &registration_of("genesis", "g1-00000000000a"), true).unwrap();
     operators.follow(&first, seen(Instant::now()));
     assert_eq!(operators.admit(&ada, "g1", "g1-00000000000b").unwrap_err().kind, ErrorKind::NotFound);
@@ -135,7 +138,8 @@ fn a_process_whose_registration_is_late_does_not_act_as_another_version() {
 #[test]
 fn a_token_for_one_version_cannot_act_as_another_that_shares_its_operator_id() {
     let operators = Operators::default();
-    let (old, new) = (session("acme", "execute:genesis@1"), session("acme", "execute:genesis@2"));
+    let old = session("acme", "execute:genesis@1");
+    let new = session("acme", "execute:genesis@2");
     let first = registration_of("genesis", "one");
     operators.follow(&operators.rewrite(&old, &first, true).unwrap(), seen(Instant::now()));
     assert_eq!(operators.admit(&old, "g1", "one").unwrap().version, "1");
@@ -195,7 +199,8 @@ fn an_old_registration_does_not_make_an_operator_live() {
 
 #[test]
 fn a_pause_of_the_node_does_not_expire_operators() {
-    let (operators, start) = (Operators::default(), Instant::now());
+    let operators = Operators::default();
+    let start = Instant::now();
     let ada = session("acme", "execute:genesis");
     operators.follow(&operators.rewrite(&ada, &registration("genesis"), true).unwrap(), seen(start));
     operators.extend_deadlines(EXPIRY * 4);

@@ -158,7 +158,8 @@ impl ClientQuota {
         if self.waits_for_rates {
             return Ok(tenant.overdraw(header));
         }
-        let (mut refused, now) = (lock(&self.refused), Instant::now());
+        let mut refused = lock(&self.refused);
+        let now = Instant::now();
         let is_retry = match &*refused {
             // Batches that were sent behind a refused one must not overtake it.
             Some((refusal, until)) if now < *until => {

@@ -101,7 +101,8 @@ fn fair_share(limit: u64, own: (NodeId, &NodeUsage), peers: &[(NodeId, &NodeUsag
         nodes.pop();
     }
     let rank = |(node, usage): (NodeId, &NodeUsage)| (usage.waiting_since_ms.unwrap_or(u64::MAX), node);
-    let (count, ahead) = (nodes.len() as u64, nodes.iter().filter(|other| rank(**other) < rank(own)).count() as u64);
+    let count = nodes.len() as u64;
+    let ahead = nodes.iter().filter(|other| rank(**other) < rank(own)).count() as u64;
     left / count + u64::from(ahead < left % count)
 }
 

@@ -103,7 +103,8 @@ impl Tenant {
     pub fn learn(&self, own: NodeId, arrived: Vec<(NodeId, NodeUsage)>, now: Instant) -> bool {
         let mut reports = lock(&self.reports);
         reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
-        let (mut published, mut levels) = ([0; 2], Vec::new());
+        let mut published = [0; 2];
+        let mut levels = Vec::new();
         for (node, usage) in arrived {
             if let Some((last, _)) = reports.get(&node) {
                 // The counters restart with their node.

@@ -154,7 +154,8 @@ impl Writes {
     /// Corrects the running count of stored bytes by the size of the logs. That size may or may not include the batches
     /// in flight, so it only bounds the count.
     pub fn measure_stored(&self, log_size: impl FnOnce() -> u64) {
-        let (before, in_flight) = (self.published()[1], self.in_flight.load(SeqCst));
+        let before = self.published()[1];
+        let in_flight = self.in_flight.load(SeqCst);
         let size = log_size();
         let mut state = lock(&self.state);
         let published = self.published()[1];
@@ -186,7 +187,8 @@ impl Writes {
 
     fn rates_in(&self, state: &State) -> [u64; 2] {
         let (before, time) = state.window.map_or(([0; 2], Duration::ZERO), |[(before, at), _]| (before, at.elapsed()));
-        let (now, seconds) = (self.published(), time.max(RATE_WINDOW).as_secs_f64());
+        let now = self.published();
+        let seconds = time.max(RATE_WINDOW).as_secs_f64();
         [0, 1].map(|index| (now[index].saturating_sub(before[index]) as f64 / seconds).ceil() as u64)
     }
 
@@ -259,7 +261,8 @@ impl Tenant {
     /// QUOTA_EXCEEDED if the tenant may store no more.
     pub(super) fn check_stored(&self) -> Result<(), Error> {
         let state = lock(&self.writes.state);
-        let (kind, used) = (QuotaKind::StoredBytes, self.writes.own_stored_in(&state) + state.peer_stored);
+        let kind = QuotaKind::StoredBytes;
+        let used = self.writes.own_stored_in(&state) + state.peer_stored;
         let Some(limit) = state.stored_limit.filter(|limit| used >= *limit) else { return Ok(()) };
         Err(quota_exceeded(&self.name, kind, kind.show(used), limit).retry_after(STORED_RETRY_MS))
     }
@@ -389,7 +392,8 @@ mod tests {
 
     #[test]
     fn acknowledgements_are_delayed_before_batches_are_refused() {
-        let (tenant, now) = (limited(), Instant::now());
+        let tenant = limited();
+        let now = Instant::now();
         assert_eq!([100, 50, 200].map(|count| delay_ms(&tenant, count, false, now).unwrap()), [0, 500, 2_500]);
         let refusal = delay_ms(&tenant, 1, false, now).unwrap_err();
         assert_eq!((refusal.field.as_str(), refusal.retry_after_ms), ("publish_events_per_second", 500));
@@ -427,7 +431,8 @@ mod tests {
 
     #[test]
     fn other_nodes_share_the_limits_until_their_report_expires() {
-        let (tenant, now) = (limited(), Instant::now());
+        let tenant = limited();
+        let now = Instant::now();
         for published_events in [5_000, 5_200] {
             let usage = NodeUsage { published_events, stored_bytes: 800, ..Default::default() };
             tenant.learn(NodeId(1), vec![(NodeId(2), usage)], now);
@@ -442,7 +447,8 @@ mod tests {
 
     #[test]
     fn a_node_that_missed_writes_adopts_the_debt_of_others_with_the_same_limit() {
-        let (tenant, now) = (limited(), Instant::now());
+        let tenant = limited();
+        let now = Instant::now();
         for (rate, delay) in [(7, 0), (100, 1_500)] {
             let usage = NodeUsage { buckets: vec![BucketLevel { rate, refill_ms: 2_500 }], ..Default::default() };
             tenant.learn(NodeId(1), vec![(NodeId(2), usage)], now);

@@ -28,7 +28,8 @@ pub struct Position<'a> {
 
 impl Position<'_> {
     fn hash<const SIZE: usize>(&self, more: &[&[u8]]) -> [u8; SIZE] {
-        let (partition, offset) = (self.partition.to_le_bytes(), self.offset.to_le_bytes());
+        let partition = self.partition.to_le_bytes();
+        let offset = self.offset.to_le_bytes();
         let own = [self.tenant.as_bytes(), self.topic.as_bytes(), self.topic_id, &partition, &offset];
         let mut hash = Context::new(&SHA256);
         for part in own.iter().chain(more) {
@@ -142,7 +143,10 @@ fn parse(header: &str) -> Option<(TraceContext, bool)> {
         let is_hex = |field: &&str| field.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
         u128::from_str_radix(fields.next().filter(|field| field.len() == size).filter(is_hex)?, 16).ok()
     };
-    let (version, trace, parent, flags) = (hex(2)?, hex(32)?, hex(16)? as u64, hex(2)?);
+    let version = hex(2)?;
+    let trace = hex(32)?;
+    let parent = hex(16)? as u64;
+    let flags = hex(2)?;
     // Later versions may add fields.
     let is_valid = version != 0xff && trace != 0 && parent != 0 && (version > 0 || fields.next().is_none());
     is_valid.then(|| (TraceContext { trace: trace.to_be_bytes(), parent: Some(parent.to_be_bytes()) }, flags & 1 == 1))

@@ -172,7 +172,8 @@ mod tests {
                 dropped: Counter::default(),
                 last_problem: None,
             };
-            let ((_closing, mut closed), start) = (watch::channel(()), Instant::now());
+            let (_closing, mut closed) = watch::channel(());
+            let start = Instant::now();
             export.send(&Throttling(Duration::from_secs(requested)), vec![Vec::new()], &mut closed).await;
             assert_eq!((start.elapsed().as_secs(), export.dropped.get()), (total, 1));
         }

@@ -11,7 +11,8 @@ async fn leader(dir: &std::path::Path) -> MetadataGroup {
     let node = NodeId(1);
     let store = Store::open(dir, Identity { cluster: "test".into(), node }, Options::default()).unwrap();
     let peer_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (cluster, secret) = ("test".into(), vec![7; 32]);
+    let cluster = "test".into();
+    let secret = vec![7; 32];
     let host =
         Host::start(HostOptions { node, cluster, secret, alternate_secret: None, tls: None, peer_listener }, store);
     let nodes = vec![wire::NodeInfo { node: node.0, ..Default::default() }];

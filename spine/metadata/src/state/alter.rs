@@ -21,7 +21,8 @@ use crate::replay_results;
 
 impl MetadataState {
     pub(super) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, Error> {
-        let (tenant, name) = (&command.tenant, &command.name);
+        let tenant = &command.tenant;
+        let name = &command.name;
         if tenant == SYSTEM_TENANT {
             return Err(invalid("name", format!("topic {name:?} is a system topic and cannot be altered")));
         }
@@ -208,7 +209,8 @@ impl MetadataState {
 
     /// The topic whose partition count is being increased, and the topics that must grow with it.
     fn topics_to_grow(&self, config: &wire::TopicConfig, is_in_use: bool) -> Result<Vec<Arc<Topic>>, Error> {
-        let (tenant, name) = (&config.tenant, &config.name);
+        let tenant = &config.tenant;
+        let name = &config.name;
         let own = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?.clone();
         let is = |class: TopicClass| class.name() == config.class;
         if is(TopicClass::Events) || is(TopicClass::Streams) {
@@ -252,7 +254,8 @@ impl MetadataState {
         topic.partitions.extend(self.place_partitions(added, config.replication));
         topic.config = Arc::new(config);
         let topic = Arc::new(topic);
-        let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());
+        let tenant = topic.config.tenant.clone();
+        let name = topic.config.name.clone();
         self.topics.entry(tenant).or_default().insert(name, topic.clone());
         topic
     }

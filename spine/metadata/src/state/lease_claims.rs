@@ -17,7 +17,8 @@ impl MetadataState {
             return Ok(());
         }
         self.check_replay(claims)?;
-        let (tenant, name) = (&claims.tenant, &claims.topic);
+        let tenant = &claims.tenant;
+        let name = &claims.topic;
         if claims.topic_id.is_empty() {
             // The token predates topic ids, so it refers to a topic from that time.
             return match self.topic(tenant, name) {

@@ -67,7 +67,8 @@ impl MetadataState {
         if topic.config.class != TopicClass::Jobs.name() {
             return Err(invalid("topic", format!("topic {:?} is not a jobs topic", schedule.topic)));
         }
-        let (size, size_max) = (schedule.encoded_len(), limits::SCHEDULE_SIZE_MAX);
+        let size = schedule.encoded_len();
+        let size_max = limits::SCHEDULE_SIZE_MAX;
         if size > size_max {
             let problem = format!("the schedule is {size} bytes with its payload, the limit is {size_max}");
             return Err(invalid("payload", problem));

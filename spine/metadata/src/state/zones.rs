@@ -173,7 +173,8 @@ mod tests {
         state.form_cluster(nodes.collect()).unwrap();
         set_zones(&mut state, zones);
         state.raise_format(Feature::NodeSettings.format()).unwrap();
-        let (tenant, name) = ("acme".into(), "a".into());
+        let tenant = "acme".into();
+        let name = "a".into();
         let config = wire::TopicConfig { tenant, name, partitions: 25, retention_ms: 1, ..Default::default() };
         state.create_topic(wire::CreateTopicCommand { config: Some(config), ..Default::default() }).unwrap();
         state

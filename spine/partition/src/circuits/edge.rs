@@ -79,7 +79,8 @@ pub(super) struct Counters {
 impl Edge {
     /// Creates the edge from its stored state. `source` is the provenance of its outputs.
     pub(super) fn new(id: u64, known: &state::Edge, run: u64, source: &StampSource, counters: Counters) -> Self {
-        let (circuit, edge) = (known.definition().circuit.clone(), known.definition().edge.clone());
+        let circuit = known.definition().circuit.clone();
+        let edge = known.definition().edge.clone();
         let mut edge = Self {
             id,
             stamp: StampSource { edge_id: id, circuit, edge, ..source.clone() },
@@ -227,7 +228,8 @@ impl Edge {
             let new = || Outlet::new(target.clone().unwrap_or_default(), partition, self.cursor);
             let outlet = outlet.or_insert_with(new);
             outlet.target.partition_count = target.as_ref().map_or(0, |target| target.partition_count);
-            let (offset, revision) = (event.offset, rule.definition.revision);
+            let offset = event.offset;
+            let revision = rule.definition.revision;
             outlet.push(Output { offset, revision, hops: event.hops + 1, record });
             self.update_is_full();
         }
@@ -304,7 +306,8 @@ impl Edge {
             }
             response => response,
         };
-        let (written, blocked) = (outlet.written_count, outlet.blocked_count);
+        let written = outlet.written_count;
+        let blocked = outlet.blocked_count;
         let next = outlet.on_response(number, response, Instant::now());
         let written = outlet.written_count - written;
         self.counters.failed += outlet.blocked_count - blocked;

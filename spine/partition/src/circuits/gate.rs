@@ -60,7 +60,8 @@ impl Gate {
 
     /// What the edge waits for, if anything.
     pub(super) fn problem(&self, topic: &str) -> Option<String> {
-        let (awaited, count) = (self.awaited?, self.next_count);
+        let awaited = self.awaited?;
+        let count = self.next_count;
         Some(format!(
             "waiting to keep key order, until {topic}/{awaited} is committed up to the change to {count} partitions"
         ))

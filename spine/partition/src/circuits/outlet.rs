@@ -167,7 +167,8 @@ impl Outlet {
         let buffer_size = BytesMut::with_capacity(self.unsent_size().min(BATCH_SIZE_MAX + first_size));
         let mut builder = BatchBuilder::in_buffer(buffer_size);
         let mut stamps = Stamps { sources: Vec::new(), stamps: Vec::with_capacity(rest.len()) };
-        let (mut size, mut next) = (0, 0);
+        let mut size = 0;
+        let mut next = 0;
         for output in rest {
             let Output { offset, revision, hops, record } = output;
             if size > 0 && (builder.size() >= BATCH_SIZE_MAX || !builder.fits(record)) {
@@ -187,7 +188,8 @@ impl Outlet {
                 ..Default::default()
             });
         }
-        let (count, stamps) = (stamps.stamps.len(), stamps.encode_to_vec());
+        let count = stamps.stamps.len();
+        let stamps = stamps.encode_to_vec();
         let mut batch = builder.build(Compression::None, None);
         debug_assert!(batch.header.batch_size() + stamps.len() <= limits::BATCH_SIZE_MAX);
         batch.set_stamps(stamps.into());
@@ -222,7 +224,8 @@ impl Outlet {
             Ok(Derived::Rejected(OutOfSequence::Lost(_))) => return Next::Restart,
             Ok(Derived::Rejected(OutOfSequence::Closed)) => return Next::End,
             Ok(Derived::Rejected(OutOfSequence::Differs(next))) => {
-                let (topic, partition) = (&self.target.topic, self.partition);
+                let topic = &self.target.topic;
+                let partition = self.partition;
                 return Next::Stop(format!(
                     "{topic}/{partition} has an event made of offset {}, of which none is made now",
                     next.saturating_sub(1)

@@ -212,7 +212,8 @@ impl Runner {
         }
         drop(shared);
         if is_waiting && self.statuses.is_none() {
-            let (replica, due) = (self.replica.clone(), self.statuses_due);
+            let replica = self.replica.clone();
+            let due = self.statuses_due;
             self.statuses = Some(Box::pin(async move {
                 sleep_until(due).await;
                 replica.services.leader_statuses(&replica.topic.tenant, &replica.topic.name).await
@@ -302,7 +303,8 @@ impl Runner {
     }
 
     fn send(&mut self, now: Instant) {
-        let (services, tenant) = (&self.replica.services, &self.replica.topic.tenant);
+        let services = &self.replica.services;
+        let tenant = &self.replica.topic.tenant;
         for (id, edge) in &mut self.edges {
             let run = edge.run;
             edge.send(now, |batch_of, outlet, before, batch| {

@@ -65,14 +65,16 @@ impl EdgeSink {
             before.is_first |= before.previous <= end;
         }
         let batch = self.policies.evaluate_outputs(spans::continue_traces(replica, batch)).await?;
-        let (mut readable, mut edge_batches) = (replica.group.readable(), self.submissions.watch_edge_batches());
+        let mut readable = replica.group.readable();
+        let mut edge_batches = self.submissions.watch_edge_batches();
         loop {
             readable.borrow_and_update();
             edge_batches.borrow_and_update();
             let size = batch.header.batch_size();
             self.submissions.reserve(size)?;
             let (reply, proposed) = oneshot::channel();
-            let (stamps, predecessor) = (Some(stamps.clone()), Some(before));
+            let stamps = Some(stamps.clone());
+            let predecessor = Some(before);
             let submission = Submission::Data {
                 batch: batch.clone(),
                 stamps,

@@ -26,7 +26,8 @@ fn value(payload: &'static str) -> Record {
 }
 
 fn with_event<T>(offset: u64, source: &Record, mut visit: impl FnMut(&SourceEvent<'_>) -> T) -> T {
-    let (mut builder, mut result) = (BatchBuilder::new(), None);
+    let mut builder = BatchBuilder::new();
+    let mut result = None;
     builder.push(source).unwrap();
     records(&builder.build(Compression::None, None), |_, record| {
         let is_tombstone = record.is_tombstone();
@@ -70,7 +71,9 @@ fn only_a_compacted_target_gives_tombstones_a_meaning() {
         (&large, ["", "1", ""], ["1", "1"]),
     ] {
         let outputs = [true, false].map(|is_compacted| {
-            let (when, map, key) = (when.into(), map.into(), key.into());
+            let when = when.into();
+            let map = map.into();
+            let key = key.into();
             let rule = Rule::compile(&EdgeDefinition { when, map, key, ..definition(1, is_compacted) }).unwrap();
             match with_event(0, source, |event| rule.apply(1, event)) {
                 Transformed::Nothing => "skipped".to_owned(),

@@ -48,7 +48,9 @@ type Lookup = BoxFuture<'static, (GroupKey, Vec<wire::PartitionStatus>)>;
 /// Asks for the layouts of the group's topic, if the group needs them now.
 fn look_up(replica: &Replica, key: &GroupKey, live: &mut LiveGroup, group: Option<&ConsumerGroup>) -> Option<Lookup> {
     let group = group.filter(|group| live.take_layouts_due(group, Instant::now()))?;
-    let (services, key, topic) = (replica.services.clone(), key.clone(), group.topic.clone());
+    let services = replica.services.clone();
+    let key = key.clone();
+    let topic = group.topic.clone();
     Some(Box::pin(async move {
         let leaders = services.leader_statuses(&key.tenant, &topic).await;
         (key, leaders)
@@ -97,7 +99,8 @@ impl<'a> Coordinator<'a> {
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) -> ProposeError {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut last_tick, mut cleanup_at) = (Instant::now(), Instant::now() + CLEANUP_INTERVAL);
+        let mut last_tick = Instant::now();
+        let mut cleanup_at = Instant::now() + CLEANUP_INTERVAL;
         loop {
             self.propose_changes();
             let was_idle = self.groups.is_empty();
@@ -149,7 +152,8 @@ impl<'a> Coordinator<'a> {
     fn sync(&mut self, request: &wire::SyncConsumerRequest, reply: Reply<wire::ConsumerAssignment>) {
         let (Some(key), Some(sync)) = (&request.key, &request.sync) else { return };
         let Some(member) = MemberId::new(&sync.member) else { return };
-        let (key, now) = (GroupKey::new(key), Instant::now());
+        let key = GroupKey::new(key);
+        let now = Instant::now();
         let shared = self.replica.machine.lock();
         let all = shared.state.consumers();
         let group = all.get(&key);
@@ -229,7 +233,9 @@ impl<'a> Coordinator<'a> {
         if self.in_flight.is_some() || self.changing.is_empty() {
             return;
         }
-        let (mut size, mut consumers, mut waiters) = (0, Vec::new(), Vec::new());
+        let mut size = 0;
+        let mut consumers = Vec::new();
+        let mut waiters = Vec::new();
         let shared = self.replica.machine.lock();
         while size < ENTRY_SIZE_MAX
             && let Some(key) = self.changing.pop_first()

@@ -129,7 +129,8 @@ impl KafkaGroups {
     /// The groups of a tenant by name, or the one with `name`, including all acknowledged commits.
     pub async fn view(&self, tenant: &str, name: Option<&str>) -> Result<BTreeMap<String, GroupView>, Code> {
         self.replica.confirm_leader().await.map_err(|_| Code::NotCoordinator)?;
-        let (tenant, name) = (tenant.to_owned(), name.map(str::to_owned));
+        let tenant = tenant.to_owned();
+        let name = name.map(str::to_owned);
         self.call(move |coordinator, reply| drop(reply.send(Ok(coordinator.view(&tenant, name.as_deref()))))).await
     }
 }

@@ -378,7 +378,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_group_stays_live_until_its_last_member_is_removed_in_the_log() {
-        let (now, mut live) = (Instant::now(), LiveGroup::default());
+        let now = Instant::now();
+        let mut live = LiveGroup::default();
         send_sync(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);
         assert_eq!(live.take_change(&key(), None).joined.len(), 1);
         live.waiters.clear();
@@ -390,7 +391,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_joins_and_leaves_within_one_entry_is_not_added() {
-        let (now, mut live) = (Instant::now(), LiveGroup::default());
+        let now = Instant::now();
+        let mut live = LiveGroup::default();
         send_sync(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);
         send_sync(&mut live, wire::ConsumerSync { leaving: true, ..Default::default() }, now);
         let change = live.take_change(&key(), None);

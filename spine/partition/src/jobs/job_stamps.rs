@@ -220,7 +220,8 @@ fn retry_link(replica: &Replica, record: &RecordRef<'_>) -> Result<Option<u64>, 
         *partition == replica.partition.0 && replica.settings().format >= Feature::RetryLinks.format()
     });
     if run.is_some() && replica.machine.lock().state.jobs().retry_count() >= limits::RETRY_COUNT_MAX {
-        let (name, max) = (replica.name(), limits::RETRY_COUNT_MAX);
+        let name = replica.name();
+        let max = limits::RETRY_COUNT_MAX;
         let problem = format!("is refused, because {name} retains {max} retries; trim it, or shorten its retention");
         return Err(BadJobHeader { header: RETRY_OF_HEADER, problem });
     }
@@ -233,7 +234,8 @@ fn parse_options(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Res
     if first_ms == last_ms || record.headers().next().is_none() {
         return Ok(last);
     }
-    let (first, last) = (job_stamp(record, first_ms)?.unwrap_or_default(), last.unwrap_or_default());
+    let first = job_stamp(record, first_ms)?.unwrap_or_default();
+    let last = last.unwrap_or_default();
     let due_ms = first.due_ms.max(last.due_ms);
     let stamp = JobStamp { due_ms, expires_ms: first.expires_ms.max(last.expires_ms), ..last };
     Ok((stamp != JobStamp::default()).then_some(stamp))
@@ -269,7 +271,9 @@ fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &
 
 /// Checks the format and the limits of the options that came with [`Feature::Routing`].
 fn check_routes_and_joins<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {
-    let (mut needs, mut has_join, mut has_others) = (BTreeSet::new(), false, false);
+    let mut needs = BTreeSet::new();
+    let mut has_join = false;
+    let mut has_others = false;
     for job in jobs {
         needs.extend((!job.needs.is_empty()).then_some(&*job.needs));
         has_join |= job.join;
@@ -280,10 +284,12 @@ fn check_routes_and_joins<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a 
     }
     replica.require_feature(Feature::Routing)?;
     let shared = replica.machine.lock();
-    let (routes, join_count) = (shared.state.jobs().lanes().routes(), shared.state.jobs().joins().len() as usize);
+    let routes = shared.state.jobs().lanes().routes();
+    let join_count = shared.state.jobs().joins().len() as usize;
     needs.retain(|needs| !routes.contains_key(*needs));
     if !needs.is_empty() && routes.len() + needs.len() > limits::ROUTE_COUNT_MAX {
-        let (name, max) = (replica.name(), limits::ROUTE_COUNT_MAX);
+        let name = replica.name();
+        let max = limits::ROUTE_COUNT_MAX;
         let message =
             format_args!("the jobs in {name} would have more than {max} different sets of needs; use fewer labels");
         return Err(invalid(NEEDS_HEADER, message));
@@ -382,7 +388,8 @@ fn check_artifact(replica: &Replica, name: &ArtifactName, session: Option<&Sessi
     }
     let age_ms = replica.services.now_ms().saturating_sub(name.time_ms);
     if age_ms > limits::ARTIFACT_REFERENCE_MS_MAX {
-        let (hours, hours_max) = (age_ms / 3_600_000, limits::ARTIFACT_REFERENCE_MS_MAX / 3_600_000);
+        let hours = age_ms / 3_600_000;
+        let hours_max = limits::ARTIFACT_REFERENCE_MS_MAX / 3_600_000;
         return bad(format!(
             "references {name}, which was uploaded {hours} hours ago and may have been deleted; upload it again \
              and reference it within {hours_max} hours"

@@ -125,7 +125,8 @@ impl JoinHolds {
 
     /// Jobs are held as well as results, because they link a failed run to its retry.
     fn applies(&self) -> bool {
-        let (replica, settings) = (&self.replica, self.replica.settings());
+        let replica = &self.replica;
+        let settings = self.replica.settings();
         let end = replica.group.readable().borrow().next_offset;
         matches!(replica.class, TopicClass::Jobs | TopicClass::Results)
             && settings.strict_retention
@@ -135,8 +136,10 @@ impl JoinHolds {
 
     /// Asks for the joins that need this partition, if some of its records may have expired.
     pub(crate) async fn poll(&self) {
-        let (replica, (now_ms, _)) = (&self.replica, self.replica.services.times_ms());
-        let (cutoff_ms, log_start) = (now_ms.saturating_sub(replica.settings().retention_ms), replica.log_start());
+        let replica = &self.replica;
+        let (now_ms, _) = self.replica.services.times_ms();
+        let cutoff_ms = now_ms.saturating_sub(replica.settings().retention_ms);
+        let log_start = replica.log_start();
         if !self.applies() || !replica.may_expire() || self.lock().polled_ms.abs_diff(now_ms) < POLL_INTERVAL_MS {
             return;
         }

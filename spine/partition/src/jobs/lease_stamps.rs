@@ -22,7 +22,8 @@ pub(crate) fn outcomes_to_stamp<'a>(
     author: Author,
     request: &'a wire::Produce,
 ) -> Result<&'a [i32], Error> {
-    let (outcomes, token_count) = (&request.outcomes, request.lease_tokens.len());
+    let outcomes = &request.outcomes;
+    let token_count = request.lease_tokens.len();
     if outcomes.iter().all(|outcome| *outcome == i32::from(Outcome::Unspecified)) {
         return Ok(&[]);
     }
@@ -61,7 +62,8 @@ pub(crate) fn stamp(
     jobs: Vec<Option<JobStamp>>,
     handovers: Vec<(usize, String)>,
 ) -> Result<Option<Arc<Stamps>>, Error> {
-    let (tokens, count) = (&request.lease_tokens, batch.header.record_count as usize);
+    let tokens = &request.lease_tokens;
+    let count = batch.header.record_count as usize;
     // Only the broker has tokens for a jobs topic. It uses them to retry dead letters.
     let is_retry = replica.class == TopicClass::Jobs && !tokens.is_empty();
     if !is_retry && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) {
@@ -87,9 +89,11 @@ pub(crate) fn stamp(
         return Err(invalid("producer_id", "results are deduplicated by job, so they must not have a producer id"));
     }
     let grants = verify(replica, tokens)?;
-    let (has_format, now_ms) =
-        (replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format(), replica.services.now_ms());
-    let (mut jobs, mut outcomes, mut reported) = (jobs.into_iter(), outcomes.iter().copied(), request.run_us.iter());
+    let has_format = replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format();
+    let now_ms = replica.services.now_ms();
+    let mut jobs = jobs.into_iter();
+    let mut outcomes = outcomes.iter().copied();
+    let mut reported = request.run_us.iter();
     let mut floors = BTreeMap::new();
     for Grant { claims, .. } in &grants {
         let floor = floors.entry(scope(claims)).or_insert(0);
@@ -107,7 +111,8 @@ pub(crate) fn stamp(
             // Only the worker knows how long a prefetched job waited. Older SDKs report nothing.
             let run_us = reported.next().copied().unwrap_or(since_grant_us);
             let run_us = (has_format && claims.granted_ms > 0).then_some(run_us);
-            let (job, outcome) = (jobs.next().flatten(), outcomes.next().unwrap_or_default());
+            let job = jobs.next().flatten();
+            let outcome = outcomes.next().unwrap_or_default();
             stamps.stamps.push(wire::Stamp { source, offset, attempt, job, first, outcome, run_us });
         }
     }
@@ -136,7 +141,9 @@ struct Grant {
 /// Checks the signature of each token, and once for each grant what it claims.
 fn verify(replica: &Replica, tokens: &[Bytes]) -> Result<Vec<Grant>, Error> {
     let keys = replica.services.lease_keys();
-    let (mut grants, mut claims, mut offsets) = (Vec::<Grant>::new(), LeaseClaims::default(), BTreeSet::new());
+    let mut grants = Vec::<Grant>::new();
+    let mut claims = LeaseClaims::default();
+    let mut offsets = BTreeSet::new();
     for token in tokens {
         LeaseKey::verify_into(&keys, token, &mut claims).map_err(|cause| invalid("lease_tokens", cause))?;
         let lease = (claims.offset, claims.attempt, claims.first);

@@ -36,7 +36,8 @@ impl MergedResults {
 
     /// The entry for all parts.
     pub(crate) fn build(&self) -> (Batch, Stamps) {
-        let (parts, mut merged) = (self.parts.iter().filter_map(mergeable), Stamps::default());
+        let parts = self.parts.iter().filter_map(mergeable);
+        let mut merged = Stamps::default();
         for (_, stamps) in parts.clone() {
             for stamp in &stamps.stamps {
                 merged.push(stamps.sources[stamp.source as usize].clone(), stamp.clone());

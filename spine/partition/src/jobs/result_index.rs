@@ -52,7 +52,9 @@ impl ResultIndex {
     /// Indexes `batches`, and returns those with a result of one of `jobs`, which is sorted.
     pub(crate) fn filter(&self, mut batches: Vec<Batch>, jobs: &[u64]) -> Vec<Batch> {
         batches.retain(|batch| {
-            let (mut lowest, mut highest, mut is_wanted) = (u64::MAX, 0, false);
+            let mut lowest = u64::MAX;
+            let mut highest = 0;
+            let mut is_wanted = false;
             for job in cause_offsets(&batch.stamps) {
                 (lowest, highest) = (lowest.min(job), highest.max(job));
                 is_wanted = is_wanted || jobs.binary_search(&job).is_ok();
@@ -140,7 +142,9 @@ pub(crate) mod tests {
         let jobs: Vec<Vec<u64>> = (0..400)
             .map(|batch| (0..random.random_range(1..4)).map(|_| batch * 3 + random.random_range(0..40)).collect())
             .collect();
-        let (log, results, index) = (log(&jobs), jobs.concat(), ResultIndex::default());
+        let log = log(&jobs);
+        let results = jobs.concat();
+        let index = ResultIndex::default();
         let mut skipped_count = 0;
         for _ in 0..300 {
             let from = random.random_range(0..log.len());

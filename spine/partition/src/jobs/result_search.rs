@@ -38,7 +38,8 @@ pub(crate) async fn find(
     }
     let handover_end = replica.machine.lock().state.handover_end(&request.jobs_topic);
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.min(TIMEOUT_MS_MAX).into());
-    let (start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
+    let start = replica.log_start().0;
+    let end = replica.group.readable().borrow().next_offset.0;
     let search = Search { replica, request, deadline, start, end, handover_end };
     if !request.jobs.is_empty() {
         return Ok(FoundResults { of_worker_group: request.worker_group.is_some(), ..search.of_jobs(index).await? });
@@ -67,7 +68,8 @@ impl Search<'_> {
     async fn newest(&self) -> Result<FoundResults, Error> {
         let request = self.request;
         let limit = request.limit.clamp(1, limits::JOB_LIST_COUNT_MAX) as usize;
-        let (mut scanner, mut end) = (Scanner::new(self.replica, STEP_COUNT_MAX), self.end.min(request.before));
+        let mut scanner = Scanner::new(self.replica, STEP_COUNT_MAX);
+        let mut end = self.end.min(request.before);
         let is_outcome = |outcome| request.outcomes().any(|wanted| wanted == outcome);
         let mut results = Vec::new();
         while end > self.start {
@@ -157,7 +159,8 @@ impl Search<'_> {
                 return Ok(());
             }
         }
-        let (mut low, mut high) = (middle, middle);
+        let mut low = middle;
+        let mut high = middle;
         for _ in 0..WIDENING_COUNT_MAX {
             if high < self.end {
                 let later = scanner.read_from(high, STEP_SIZE).await?;
@@ -189,7 +192,8 @@ impl Search<'_> {
 
     /// The offset of a batch at which the results pass `job`.
     async fn bisect(&self, scanner: &Scanner<'_>, job: u64) -> Result<u64, Error> {
-        let (mut low, mut high) = (self.start, self.end);
+        let mut low = self.start;
+        let mut high = self.end;
         while low < high {
             let Some(batch) = scanner.read_from(low.midpoint(high), 1).await?.into_iter().next() else { break };
             let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(internal)?.unwrap_or_default();
@@ -209,7 +213,8 @@ impl Search<'_> {
     }
 
     fn is_own(&self, stamp: &StampView<'_>) -> bool {
-        let (source, request) = (stamp.source, self.request);
+        let source = stamp.source;
+        let request = self.request;
         // A restore keeps no result without its job.
         (&source.topic, &source.topic_id) == (&request.jobs_topic, &request.topic_id)
             && (request.recoveries.saturating_sub(request.restores)..=request.recoveries).contains(&source.recoveries)
@@ -230,7 +235,8 @@ impl Search<'_> {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut records, mut next) = (RecordCursor::new(batch).map_err(internal)?, batch.header.base_offset.0);
+        let mut records = RecordCursor::new(batch).map_err(internal)?;
+        let mut next = batch.header.base_offset.0;
         let mut results = Vec::new();
         for (offset, stamp) in wanted {
             (next..offset).try_for_each(|_| records.skip()).map_err(internal)?;

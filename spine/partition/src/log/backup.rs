@@ -134,7 +134,8 @@ impl BackupSteps {
         let (index, checkpoint) = self.checkpoint().await?;
         let replica = self.replica.clone();
         Ok(Box::pin(async move {
-            let (node, group) = (replica.services.archive()?.ok_or_else(not_configured)?, replica.group.id().0);
+            let node = replica.services.archive()?.ok_or_else(not_configured)?;
+            let group = replica.group.id().0;
             let object = node.writable(archive_id).await?.put_checkpoint(group, index, checkpoint).await?;
             Ok::<_, Error>(BackupPart { index, object: Some(object), ..Default::default() })
         }))

@@ -128,7 +128,8 @@ impl Compactor {
         let mut served = self.served.subscribe();
         let ended = timeout(WAIT_TIMEOUT, served.wait_for(|(served, _)| *served >= ticket)).await;
         let held_by = ended.ok().and_then(Result::ok).map(|ended| ended.1.clone()).transpose()?;
-        let (done, held_by) = (held_by.is_some(), held_by.unwrap_or_default());
+        let done = held_by.is_some();
+        let held_by = held_by.unwrap_or_default();
         Ok(wire::CompactTopicResponse { ticket, done, status: self.status(), held_by })
     }
 
@@ -145,7 +146,8 @@ impl Compactor {
     }
 
     async fn run_passes(&self, leading: &Leading) {
-        let (mut requested, mut pause) = (self.requested.subscribe(), CHECK_INTERVAL);
+        let mut requested = self.requested.subscribe();
+        let mut pause = CHECK_INTERVAL;
         let mut idle = Idle::new(&self.replica);
         loop {
             idle.begin_round();
@@ -198,7 +200,8 @@ impl Compactor {
 
     /// Compacts the committed records, and returns what held some of them back.
     async fn compact_all(&self, leading: &Leading) -> Result<String, Error> {
-        let (end, started) = (self.replica.group.readable().borrow().next_offset, Instant::now());
+        let end = self.replica.group.readable().borrow().next_offset;
+        let started = Instant::now();
         let blocking_hold = || self.retention.holds.lowest().filter(|hold| hold.floor < end);
         while blocking_hold().is_some() && started.elapsed() < HOLD_TIMEOUT {
             sleep(CHECK_INTERVAL).await;
@@ -240,10 +243,12 @@ impl Compactor {
     }
 
     async fn plan<'a>(&'a self, leading: &'a Leading, is_requested: bool) -> Result<Option<Pass<'a>>, Error> {
-        let (replica, now_ms) = (&*self.replica, self.replica.services.now_ms());
-        let (view, settings) =
-            (replica.compacted().unwrap_or_default(), replica.settings().compaction.unwrap_or_default());
-        let (base, log_end) = (&*view.base, replica.group.readable().borrow().next_offset.0);
+        let replica = &*self.replica;
+        let now_ms = self.replica.services.now_ms();
+        let view = replica.compacted().unwrap_or_default();
+        let settings = replica.settings().compaction.unwrap_or_default();
+        let base = &*view.base;
+        let log_end = replica.group.readable().borrow().next_offset.0;
         let idle_ms = now_ms.abs_diff(base.started_ms);
         // Until the last pass has freed its space, another one only adds a copy.
         let is_early = view.trimmed_for < base.index || idle_ms < current_grace_ms(replica);
@@ -288,7 +293,8 @@ impl Compactor {
     /// The position before the first batch that is held, or was written from `time_ms` on. `None` unless it is after
     /// the last cut.
     async fn find_cut(&self, view: &CompactedView, time_ms: Option<u64>) -> Result<Option<LogStart>, Error> {
-        let (replica, readable) = (&self.replica, *self.replica.group.readable().borrow());
+        let replica = &self.replica;
+        let readable = *self.replica.group.readable().borrow();
         let mut limit = self.hold_floor();
         if let Some(time_ms) = time_ms {
             limit = limit.min(replica.offset_at_time(time_ms).await?.0);
@@ -304,7 +310,8 @@ impl Compactor {
         if kept.index.0 <= extents::first_index(view.base.cut.or(*replica.machine.log_start().borrow())) {
             return Ok(None);
         }
-        let (index, offset) = (kept.index.0 - 1, kept.base_offset.0);
+        let index = kept.index.0 - 1;
+        let offset = kept.base_offset.0;
         let before = replica.read_entries(index..index + 1, 1).await?;
         Ok(before.first().map(|entry| LogStart { term: entry.header.term.0, index, offset }))
     }

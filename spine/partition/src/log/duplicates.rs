@@ -141,7 +141,8 @@ impl DuplicateCheck {
     async fn find(&self, header: &Header, before: Offset) -> Result<Vec<Batch>, Unknown> {
         // One search at a time, to bound disk and memory use when many batches are retried.
         let _guard = self.searching.lock().await;
-        let (log_start, end) = (self.replica.log_start(), self.replica.group.log().next_offset());
+        let log_start = self.replica.log_start();
+        let end = self.replica.group.log().next_offset();
         let mut before = before.min(end);
         let mut found = Vec::new();
         let mut left = SEARCH_SIZE_MAX;
@@ -178,7 +179,8 @@ impl DuplicateCheck {
         producer: &[u8; 16],
         left: &mut usize,
     ) -> Result<Vec<Batch>, Unknown> {
-        let (log, anywhere) = (self.replica.group.log(), RaftIndex(u64::MAX));
+        let log = self.replica.group.log();
+        let anywhere = RaftIndex(u64::MAX);
         let mut out: Vec<Batch> = Vec::new();
         let mut next = from;
         while next < end {
@@ -258,7 +260,8 @@ fn same_events(sent: &Batch, stored_batches: &[Batch], rules: Rules) -> Result<V
 }
 
 fn compare(sent: &Batch, stored_batches: &[Batch], rules: Rules) -> Result<Vec<wire::Duplicate>, DecodeError> {
-    let (first, count) = (sent.header.base_sequence, u64::from(sent.header.record_count));
+    let first = sent.header.base_sequence;
+    let count = u64::from(sent.header.record_count);
     let mut known = Vec::new();
     for stored in stored_batches {
         let header = &stored.header;
@@ -290,9 +293,11 @@ fn have_equal_records(
         (batch.header.base_sequence..sequences.start).try_for_each(|_| records.skip())?;
         Ok::<_, DecodeError>(records)
     };
-    let (mut one, mut other) = (at(one)?, at(other)?);
+    let mut one = at(one)?;
+    let mut other = at(other)?;
     for _ in sequences {
-        let (one, other) = (one.read()?.map(|(record, _)| record), other.read()?.map(|(record, _)| record));
+        let one = one.read()?.map(|(record, _)| record);
+        let other = other.read()?.map(|(record, _)| record);
         if !one.zip(other).is_some_and(|(one, other)| is_same(one, other, rules)) {
             return Ok(false);
         }

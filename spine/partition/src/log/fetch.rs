@@ -219,8 +219,9 @@ impl Reader {
         through: RaftIndex,
         end: Offset,
     ) -> Result<Result<Vec<Batch>, ReadError>, Error> {
-        let (log, cache, group) =
-            (self.replica.group.log(), self.replica.services.read_ahead(), self.replica.group.id());
+        let log = self.replica.group.log();
+        let cache = self.replica.services.read_ahead();
+        let group = self.replica.group.id();
         let key = ChunkKey { group, offset };
         let reading = cache.take(key).unwrap_or_else(|| cache.read(log, offset, through, size_max));
         let mut batches = match reading.await.map_err(|_| self.replica.not_leader())? {

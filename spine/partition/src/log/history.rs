@@ -76,7 +76,8 @@ impl Replica {
     }
 
     async fn entry_offset_at_time(&self, time_ms: u64) -> Result<Offset, Error> {
-        let (log, readable) = (self.group.log(), *self.group.readable().borrow());
+        let log = self.group.log();
+        let readable = *self.group.readable().borrow();
         let Some(through) = readable.index else { return Ok(readable.next_offset) };
         let local = log.offset_at_time(time_ms, through).map_err(|cause| self.read_error(cause))?;
         let log_start = self.log_start();

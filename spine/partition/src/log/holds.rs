@@ -137,7 +137,8 @@ impl Holds {
     /// Keeps strict retention from passing the checkpoint that an on-demand backup is about to take.
     pub(super) fn begin_backup(&self) {
         let readable = *self.replica.group.readable().borrow();
-        let (floor, index) = (readable.next_offset, readable.index.unwrap_or_default().0);
+        let floor = readable.next_offset;
+        let index = readable.index.unwrap_or_default().0;
         let hold = BackupHold {
             floor,
             index,
@@ -161,7 +162,8 @@ impl Holds {
 
     /// The floor of an on-demand backup that has been running for longer than the topic's strict retention.
     pub(super) fn backup_floor(&self) -> Option<Offset> {
-        let (settings, now_ms) = (self.replica.settings(), self.replica.services.now_ms());
+        let settings = self.replica.settings();
+        let now_ms = self.replica.services.now_ms();
         let age_ms = Some(settings.retention_ms).filter(|age_ms| *age_ms > 0 && settings.strict_retention)?;
         let hold = *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
         let applies =

@@ -267,7 +267,8 @@ impl Proposer {
             return Ok(());
         }
         let shared = self.replica.machine.lock();
-        let (applied, count_min) = (shared.state.partition_count(), shared.state.partition_count_min());
+        let applied = shared.state.partition_count();
+        let count_min = shared.state.partition_count_min();
         drop(shared);
         let current_count = self.proposed_partition_count.max(applied);
         // Other partitions can accept the new count before this one has logged it, so old routing must end now.

@@ -32,7 +32,8 @@ impl RecentEvents {
         blocked: &[BlockedRecord],
     ) -> Result<(Vec<BlockedRecord>, Vec<u64>), DecodeError> {
         let mut marked = blocked.iter().filter(|blocked| blocked.quarantined).peekable();
-        let (mut new, mut hashes) = (Vec::new(), Vec::new());
+        let mut new = Vec::new();
+        let mut hashes = Vec::new();
         records(batch, |index, record| {
             if let Some(blocked) = marked.next_if(|blocked| blocked.record == index) {
                 let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((record.id, record.payload));

@@ -148,7 +148,8 @@ pub(crate) fn read_range(
     size_max: usize,
 ) -> PendingRead {
     start_read(log, move |log| {
-        let (mut offset, mut size) = (offsets.start, 0);
+        let mut offset = offsets.start;
+        let mut size = 0;
         while size < size_max && offset < offsets.end {
             match log.read_data(offset, through, STEP_SIZE.min(size_max - size)) {
                 Ok(more) => {
@@ -173,7 +174,8 @@ pub(crate) fn read_entries(log: &Log, range: Range<RaftIndex>, size_max: usize) 
 
 #[expect(clippy::disallowed_methods, reason = "no thread is started under simulation, where the store has none")]
 fn start_read(log: &Log, read: impl FnOnce(&Log) -> Result<Vec<Batch>, ReadError> + Send + 'static) -> PendingRead {
-    let (has_threads, log) = (log.store_has_threads(), log.clone());
+    let has_threads = log.store_has_threads();
+    let log = log.clone();
     let (read, reading) = read_task(move || read(&log));
     if has_threads {
         spawn_blocking(read);

@@ -31,7 +31,8 @@ pub(crate) async fn read_batch_containing(replica: &Replica, offset: u64) -> Res
 /// Reads the record at `offset`.
 pub(crate) async fn read_record(replica: &Replica, offset: u64) -> Result<Record, Error> {
     let batch = read_batch_containing(replica, offset).await?;
-    let (wanted, mut found) = (offset - batch.header.base_offset.0, None);
+    let wanted = offset - batch.header.base_offset.0;
+    let mut found = None;
     records(&batch, |index, record| {
         if u64::from(index) == wanted {
             found = Some(record.to_record());

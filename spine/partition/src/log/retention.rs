@@ -87,7 +87,8 @@ impl Retention {
     /// Bytes of the entries from the log start on.
     pub(crate) fn retained_size(&self) -> u64 {
         let log = self.replica.group.log();
-        let (mut cached, purged) = (self.purged_size.lock().unwrap_or_else(PoisonError::into_inner), log.purged());
+        let mut cached = self.purged_size.lock().unwrap_or_else(PoisonError::into_inner);
+        let purged = log.purged();
         if cached.0 != purged {
             *cached = (purged, log.purged_size());
         }
@@ -230,7 +231,8 @@ impl Retention {
         let Some(cause) = batch.err().or(inexact).filter(|_| replica.settings().strict_retention) else {
             return Ok(replica.log_start());
         };
-        let (name, start) = (replica.name(), replica.log_start());
+        let name = replica.name();
+        let start = replica.log_start();
         let message = format!("{name} is trimmed only to offset {start}; repeat the trim later: {}", cause.message);
         Err(Error { message, ..cause })
     }
@@ -289,7 +291,8 @@ impl Retention {
         }
         match self.holds.lowest_blocking_trim() {
             Some(hold) if hold.floor < before => {
-                let (name, remedy) = (self.replica.name(), hold.remedy(&self.replica.topic.name));
+                let name = self.replica.name();
+                let remedy = hold.remedy(&self.replica.topic.name);
                 let message = format!("{name} cannot be trimmed to {before}: it is held by {hold}; {remedy}");
                 Err(invalid("before", message))
             }
@@ -350,7 +353,8 @@ impl Retention {
         revision: Revision,
         start: wire::LogStart,
     ) -> Result<(), Error> {
-        let (count, has_no_groups) = (start.offset.saturating_sub(self.replica.log_start().0), self.has_no_groups());
+        let count = start.offset.saturating_sub(self.replica.log_start().0);
+        let has_no_groups = self.has_no_groups();
         submissions.delete(term, Some(revision), start_record(start)).await?;
         if has_no_groups && count > 0 {
             self.count_dropped(count);
@@ -364,8 +368,8 @@ impl Retention {
         let Some(floor) = holds.iter().map(|(_, floor)| *floor).min().filter(|floor| *floor < point.1) else {
             return Some(point);
         };
-        let (log, size_max) =
-            (self.replica.group.log(), holds.iter().map(|(replay, _)| replay.spec().hold_bytes).max().unwrap_or(0));
+        let log = self.replica.group.log();
+        let size_max = holds.iter().map(|(replay, _)| replay.spec().hold_bytes).max().unwrap_or(0);
         let kept = log.size_from(point.1);
         if log.size_from(floor) - kept <= size_max {
             return self.segment_boundary_at_or_before(floor);

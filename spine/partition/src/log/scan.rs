@@ -47,7 +47,9 @@ impl<'a> Scanner<'a> {
 
     async fn read(&self, offsets: std::ops::Range<u64>, size_max: usize) -> Result<Vec<Batch>, Error> {
         let replica = self.replica;
-        let (mut offsets, mut remote, mut size) = (offsets, Vec::<Batch>::new(), 0);
+        let mut offsets = offsets;
+        let mut remote = Vec::<Batch>::new();
+        let mut size = 0;
         while !offsets.is_empty() && size < size_max && replica.is_remote(Offset(offsets.start)) {
             let mut more = replica.archive_reader()?.read_data(offsets.start, size_max - size, false).await?;
             more.retain(|batch| batch.header.base_offset.0 < offsets.end);

@@ -11,7 +11,8 @@ use bytes::Bytes;
 /// # Errors
 /// VALIDATION_ERROR: the stamps make the batch too large.
 pub(crate) fn add_stamps(batch: &mut Batch, encoded: Bytes) -> Result<(), Error> {
-    let (size, limit) = (batch.header.batch_size() + encoded.len(), limits::BATCH_SIZE_MAX);
+    let size = batch.header.batch_size() + encoded.len();
+    let limit = limits::BATCH_SIZE_MAX;
     if size > limit {
         let message =
             format!("batch has {size} bytes with its stamps, the limit is {limit}; send fewer records at a time");

@@ -82,7 +82,10 @@ impl Proposed {
 
     /// For a merged batch: returns a function that takes the next part of it, given that part's record count.
     pub(super) fn into_parts(self) -> impl FnMut(u32) -> Self {
-        let (first, time_ms, applied, mut taken) = (self.base_offset, self.time_ms, self.applied().shared(), 0);
+        let first = self.base_offset;
+        let time_ms = self.time_ms;
+        let applied = self.applied().shared();
+        let mut taken = 0;
         move |record_count| {
             let shift = move |offset: Offset| Offset(offset.0 + taken);
             taken += u64::from(record_count);

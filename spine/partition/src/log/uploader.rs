@@ -80,7 +80,8 @@ impl Uploader {
 
     /// Runs while this replica leads.
     pub(crate) async fn run(self: Arc<Self>, leading: Leading) {
-        let (mut settings, mut wanted) = (self.replica.settings.subscribe(), self.wanted.subscribe());
+        let mut settings = self.replica.settings.subscribe();
+        let mut wanted = self.wanted.subscribe();
         let mut readable = self.replica.group.readable();
         let mut skips_entry = planted::has(Bug::ArchiveGap);
         loop {
@@ -115,7 +116,8 @@ impl Uploader {
     /// Does what is due, and returns whether anything was.
     async fn step(&self, leading: &Leading, wanted: Option<u64>, skips_entry: &mut bool) -> Result<bool, Error> {
         let revision = self.replica.revision();
-        let (replica, archive_id) = (&self.replica, self.replica.settings().archive_id);
+        let replica = &self.replica;
+        let archive_id = self.replica.settings().archive_id;
         let (state, format) = {
             let shared = replica.machine.lock();
             let is_wanted =
@@ -188,7 +190,8 @@ impl Uploader {
         includes_rest: bool,
         skipped_count: u64,
     ) -> Result<wire::ExtentPage, Error> {
-        let (replica, group) = (&self.replica, self.replica.group.id().0);
+        let replica = &self.replica;
+        let group = self.replica.group.id().0;
         let node = replica.services.archive()?.ok_or_else(not_configured)?;
         let count =
             if includes_rest { OBJECT_COUNT_MAX } else { pending_size / OBJECT_SIZE as u64 }.min(OBJECT_COUNT_MAX);
@@ -199,7 +202,8 @@ impl Uploader {
         let merged =
             merged.filter(|extent| extent.last_time_ms.saturating_add(MERGED_AGE_MS_MAX) > replica.services.now_ms());
         let first = merged.map_or(index.next_index, |extent| extent.first_index) + skipped_count;
-        let (log, last) = (replica.group.log().clone(), replica.group.readable().borrow().index.unwrap_or_default().0);
+        let log = replica.group.log().clone();
+        let last = replica.group.readable().borrow().index.unwrap_or_default().0;
         let encoded = run_blocking(log.store_has_threads(), move || encode(&log, first..=last, count)).await;
         let objects =
             encoded.map_err(|cause| error(ErrorKind::Internal, cause))?.map_err(|cause| replica.read_error(cause))?;
@@ -215,7 +219,8 @@ impl Uploader {
 impl Replica {
     /// Uploads a lost object again. Returns false unless a copy of its entries gives the same name, size and checksum.
     pub(crate) async fn upload_again(&self, extent: &wire::Extent) -> Result<bool, Error> {
-        let (log, range) = (self.group.log().clone(), extent.first_index..=extent.last_index);
+        let log = self.group.log().clone();
+        let range = extent.first_index..=extent.last_index;
         let is_local = log.purged().is_none_or(|purged| purged.index.0 < extent.first_index);
         let Some(index) = self.machine.archive_index() else { return Ok(false) };
         let node = self.services.archive()?.ok_or_else(not_configured)?;
@@ -244,10 +249,12 @@ impl Replica {
 
 /// Encodes the first entries of `range` as up to `count` objects.
 fn encode(log: &Log, range: RangeInclusive<u64>, count: u64) -> Result<Vec<Encoded>, ReadError> {
-    let (mut next, end) = (*range.start(), *range.end() + 1);
+    let mut next = *range.start();
+    let end = *range.end() + 1;
     let mut objects = Vec::new();
     for _ in 0..count {
-        let (mut entries, mut size) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut size = 0;
         while next < end && size < OBJECT_SIZE {
             let more = log.entries(RaftIndex(next)..RaftIndex(end), OBJECT_SIZE - size)?;
             if more.is_empty() {

@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn versions_beyond_a_tenants_limit_share_one_label_set() {
-        let (metrics, now) = (VersionMetrics::default(), Instant::now());
+        let metrics = VersionMetrics::default();
+        let now = Instant::now();
         for version in 0..LABEL_SET_COUNT_MAX + 50 {
             metrics.get("a", live(&version.to_string()), now).finished_count.fetch_add(1, Relaxed);
         }
@@ -171,7 +172,8 @@ mod tests {
 
     #[test]
     fn an_idle_version_is_removed_unless_it_runs_or_has_a_job() {
-        let (metrics, start) = (VersionMetrics::default(), Instant::now());
+        let metrics = VersionMetrics::default();
+        let start = Instant::now();
         let _job = metrics.get("a", live("busy"), start);
         for version in ["gone", "running"] {
             metrics.get("a", live(version), start);
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_run_time_on_a_bound_is_within_it() {
-        let (counters, target) = (VersionCounters::default(), Duration::from_millis(5));
+        let counters = VersionCounters::default();
+        let target = Duration::from_millis(5);
         counters.record_run_time(target, 2, Some(target));
         counters.record_run_time(target + Duration::from_micros(1), 3, Some(target));
         counters.record_run_time(Duration::from_secs(7_200), 1, None);

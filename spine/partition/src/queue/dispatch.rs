@@ -163,7 +163,8 @@ impl<'a> View<'a> {
 
     /// The first fresh job of a lane in `from..end`. Jobs without needs or a share form one lane for each priority.
     fn head(&self, lane: &LaneKey, from: u64, end: u64) -> Option<u64> {
-        let (lanes, by_priority) = (self.jobs.lanes(), self.jobs.by_priority());
+        let lanes = self.jobs.lanes();
+        let by_priority = self.jobs.by_priority();
         let listed = match lane {
             LaneKey { share: 0, priority: 0, needs } if needs.is_empty() => {
                 let is_listed =

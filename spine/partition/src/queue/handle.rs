@@ -443,7 +443,8 @@ impl QueueHandle {
     pub(crate) async fn report(&self, request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
         self.require_queue()?;
         self.replica.require_feature(Feature::JobReports)?;
-        let (size, size_max) = (request.log.len(), limits::JOB_LOG_PART_SIZE_MAX);
+        let size = request.log.len();
+        let size_max = limits::JOB_LOG_PART_SIZE_MAX;
         if size > size_max {
             return Err(invalid("log", format_args!("log has {size} bytes, the limit for one request is {size_max}")));
         }

@@ -203,7 +203,8 @@ impl<'a> ReplayDelivery<'a> {
     /// Waits for the read in progress, or forever if there is none.
     pub(crate) async fn read(&mut self) {
         let Some((number, reading)) = &mut self.reading else { return std::future::pending().await };
-        let (number, read) = (*number, reading.await);
+        let number = *number;
+        let read = reading.await;
         self.reading = None;
         self.on_read(number, read, Instant::now());
     }
@@ -238,7 +239,8 @@ impl<'a> ReplayDelivery<'a> {
         live: &[Assignment],
     ) -> Vec<(u64, Assignment)> {
         let replica = self.replica;
-        let (now, mut out) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut out = Vec::new();
         let is_live_idle = self.is_live_idle(!live.is_empty(), replica.group.readable().borrow().next_offset.0, now);
         let Self { running, reading, retry_at, .. } = self;
         retry_at.take_if(|at| *at <= now);
@@ -252,7 +254,8 @@ impl<'a> ReplayDelivery<'a> {
         }
         let mut first_served = None;
         for (at, running) in running.iter_mut().enumerate().filter(|(_, running)| !running.replay.is_paused()) {
-            let (group, first) = (running.replay.group.clone(), running.replay.first);
+            let group = running.replay.group.clone();
+            let first = running.replay.first;
             let (job_count, floor, next) = {
                 let shared = replica.machine.lock();
                 let queue = shared.state.queue(&group);
@@ -289,7 +292,8 @@ impl<'a> ReplayDelivery<'a> {
             let is_used_up =
                 running.replay_jobs.end() <= group_timers.scanned && group_timers.scanned < running.replay.end;
             if is_used_up && !running.replay.spec().is_child() && reading.is_none() && retry_at.is_none() {
-                let (log, through) = (replica.group.log(), replica.group.readable().borrow().index);
+                let log = replica.group.log();
+                let through = replica.group.readable().borrow().index;
                 let offset = Offset(group_timers.scanned);
                 let local = |through| replica.services.read_ahead().read(log, offset, through, READ_SIZE);
                 let read = |through| replica.start_remote_read(offset, READ_SIZE).unwrap_or_else(|| local(through));

@@ -245,7 +245,9 @@ impl<'a> RigKeeper<'a> {
         clearance: Clearance,
         now: Instant,
     ) -> Result<Option<Command>, Error> {
-        let (rig, lease, pulse) = (state.rig(), fire.lease.unwrap_or_default(), fire.pulse.unwrap_or_default());
+        let rig = state.rig();
+        let lease = fire.lease.unwrap_or_default();
+        let pulse = fire.pulse.unwrap_or_default();
         let lost = || error(ErrorKind::LeaseLost, format_args!("the lease of job {} is lost", lease.offset));
         let holder = rig.holder().filter(|holder| is_lease(holder, &fire.group, fire.queue_id, lease));
         let holder = holder.filter(|holder| !self.is_returned && is_still_leased(state, holder)).ok_or_else(lost)?;

@@ -55,7 +55,8 @@ async fn drop_unneeded(cluster: &Cluster, artifacts: &Partition) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreferenced_artifacts_fill_the_topic_until_they_are_deleted_after_a_day() {
     let cluster = Cluster::start(1).await;
-    let (jobs, artifacts) = (cluster.leader(JOBS).await, cluster.leader(ARTIFACTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let artifacts = cluster.leader(ARTIFACTS).await;
     let put_ms = cluster.shared.now_ms.load(Ordering::Relaxed);
     let failure = fill_up(&artifacts).await;
     assert_eq!(failure.code(), ErrorCode::TopicFull);
@@ -81,7 +82,8 @@ async fn unreferenced_artifacts_fill_the_topic_until_they_are_deleted_after_a_da
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_artifact_is_kept_while_its_job_is_scheduled_dead_lettered_and_retried() {
     let mut cluster = Cluster::start(1).await;
-    let (mut jobs, mut artifacts) = (cluster.leader(JOBS).await, cluster.leader(ARTIFACTS).await);
+    let mut jobs = cluster.leader(JOBS).await;
+    let mut artifacts = cluster.leader(ARTIFACTS).await;
     let put_ms = cluster.shared.now_ms.load(Ordering::Relaxed);
     fill_up(&artifacts).await;
     let name = artifact(ARTIFACTS, put_ms);

@@ -70,8 +70,8 @@ async fn the_ready_jobs_are_those_that_a_worker_would_get() {
     let delayed = |delay_ms| job("delayed", "", &[(DELAY_HEADER, delay_ms)]);
     put(&jobs, [job("low", "", &[(PRIORITY_HEADER, "-1")]), delayed("300000"), delayed("86400000")]).await;
     advance(&cluster, 2);
-    let (named, ordered) =
-        (job("named", "", &[(JOB_ID_HEADER, "a")]), job("ordered", "k", &[(IN_ORDER_HEADER, "key")]));
+    let named = job("named", "", &[(JOB_ID_HEADER, "a")]);
+    let ordered = job("ordered", "k", &[(IN_ORDER_HEADER, "key")]);
     let high = job("high", "", &[(PRIORITY_HEADER, "5")]);
     put(&jobs, [named.clone(), named, ordered.clone(), ordered, job("cancelled", "", &[]), high]).await;
     cancel(&jobs, 7).await;
@@ -121,7 +121,8 @@ fn counts(cluster: &Cluster, version: &str) -> [u64; 6] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_job_is_counted_once_for_the_version_that_finished_it() {
     let cluster = Cluster::start(1).await;
-    let (jobs, results) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let results = cluster.leader(RESULTS).await;
     put(&jobs, [job("expires", "", &[(TTL_HEADER, "1000")])]).await;
     advance(&cluster, 1);
     put_jobs(&jobs, 6).await;

@@ -431,7 +431,8 @@ impl Cluster {
     pub async fn leader(&self, topic: &str) -> Partition {
         let leader = self.shared.leader(topic).await;
         // Until a new leader has recorded the cluster format, it asks clients to retry.
-        let (replica, mut readable) = (leader.replica(), leader.group().readable());
+        let replica = leader.replica();
+        let mut readable = leader.group().readable();
         let format = replica.settings().format;
         let recorded = readable.wait_for(|_| replica.machine.lock().state.format() >= format);
         tokio::time::timeout(TIMEOUT, recorded).await.expect("the format in time").unwrap();

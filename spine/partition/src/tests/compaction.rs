@@ -49,8 +49,10 @@ pub(super) async fn trim_to_cut(cluster: &Cluster, table: &Partition) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passes_keep_the_last_value_of_each_key_at_its_offset() {
-    let (mut cluster, mut random) = (Cluster::start(1).await, StdRng::seed_from_u64(1));
-    let (mut model, mut offsets) = (BTreeMap::new(), 0..);
+    let mut cluster = Cluster::start(1).await;
+    let mut random = StdRng::seed_from_u64(1);
+    let mut model = BTreeMap::new();
+    let mut offsets = 0..;
     for _ in 0..3 {
         let table = cluster.leader(TABLE).await;
         for _ in 0..20 {

@@ -65,7 +65,8 @@ struct Member {
 /// Runs a member that consumes one event per request, and checks that no other member reads its partitions.
 async fn live(shared: Arc<Shared>, world: Arc<Mutex<World>>, id: u8, session_ms: u32, end: watch::Receiver<End>) {
     let member = Bytes::from(vec![id; 16]);
-    let (mut known, mut sequence) = (0, 0);
+    let mut known = 0;
+    let mut sequence = 0;
     let is_short_lived = session_ms < 10_000;
     if is_short_lived {
         world.lock().unwrap().short_lived.push(id);
@@ -165,7 +166,8 @@ async fn a_partition_has_one_owner_and_keeps_its_offset_across_leader_changes() 
     let mut members = vec![start(1, 60_000)];
     for round in 0..4 {
         // The member that will crash has a short session. The other sessions outlast the test.
-        let (dying, leaving) = (start(10 + round, 1_000), start(20 + round, 60_000));
+        let dying = start(10 + round, 1_000);
+        let leaving = start(20 + round, 60_000);
         members.push(start(30 + round, 60_000));
         move_leader(&cluster, CONSUMER_TOPIC).await;
         dying.end.send(End::Dies).unwrap();

@@ -164,7 +164,8 @@ async fn schedules_follow_their_overlap_and_catch_up_policies() {
     let mut cluster = Cluster::start(1).await;
     let since_ms = cluster.shared.now_ms.load(Ordering::Relaxed);
     let schedule = |name: &str, overlap: ScheduleOverlap, catch_up: ScheduleCatchUp| {
-        let (name, cron) = (name.into(), "*/10 * * * *".into());
+        let name = name.into();
+        let cron = "*/10 * * * *".into();
         wire::Schedule {
             name,
             cron,
@@ -217,9 +218,11 @@ async fn a_log_is_stored_once_up_to_its_limit_and_only_under_a_lease() {
     put(&jobs, [job("", "", &[(PRIORITY_HEADER, "1")]), job("", "", &[])]).await;
     let leases = take(&jobs, 2).await;
     let report = async |offset, log_start: usize, log: &str, done: Option<u64>| {
-        let (lease, progress) =
-            (Some(LeaseRef { offset, attempt: 1 }), done.map(|done| wire::Progress { done, ..Default::default() }));
-        let (group, log, log_start) = ("g".into(), log.into(), log_start as u32);
+        let lease = Some(LeaseRef { offset, attempt: 1 });
+        let progress = done.map(|done| wire::Progress { done, ..Default::default() });
+        let group = "g".into();
+        let log = log.into();
+        let log_start = log_start as u32;
         jobs.report_job(Box::new(wire::ReportJob { group, lease, progress, log, log_start, ..Default::default() }))
             .await
     };
@@ -227,13 +230,15 @@ async fn a_log_is_stored_once_up_to_its_limit_and_only_under_a_lease() {
     report(0, 0, "one ", Some(7)).await.unwrap();
     report(0, 0, "one two ", None).await.unwrap();
     assert_eq!(describe(&jobs, 0).await.groups[0].progress.as_ref().unwrap().done, 7);
-    let (part, mut size) = ("é".repeat(limits::JOB_LOG_PART_SIZE_MAX / 2), 8);
+    let part = "é".repeat(limits::JOB_LOG_PART_SIZE_MAX / 2);
+    let mut size = 8;
     while !report(0, size, &part, None).await.unwrap().log_full {
         size += part.len();
     }
     jobs.ack(ack(&leases)).await.unwrap();
     assert_eq!(code(report(0, 0, "late", None).await), ErrorCode::LeaseLost);
-    let (mut log, mut page) = (String::new(), wire::JobLog::default());
+    let mut log = String::new();
+    let mut page = wire::JobLog::default();
     while !page.ended {
         page = jobs.read_job_log(&wire::ReadJobLog { cursor: page.cursor, ..Default::default() }).await.unwrap();
         log.extend(page.reports.iter().map(|report| &*report.log));

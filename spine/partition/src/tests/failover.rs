@@ -217,7 +217,8 @@ async fn leases_and_producer_state_survive_a_restart() {
     let before = jobs.machine_checkpoint();
     drop((jobs, events));
     cluster.restart().await;
-    let (jobs, events) = (cluster.leader(JOBS).await, cluster.leader(EVENTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let events = cluster.leader(EVENTS).await;
     assert_eq!(jobs.machine_checkpoint(), before);
     assert_eq!(code(events.produce(produce_to(EVENTS), event()).await), ErrorCode::Duplicate);
     let rest = take(&jobs, 3).await;

@@ -89,7 +89,8 @@ async fn a_scheduled_job_is_delivered_when_due_even_after_a_restart() {
     assert_eq!((jobs.status().scheduled, jobs.status().due_ms), (2, NOW + 30_000));
     drop(jobs);
     cluster.restart().await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     assert!(is_idle(&jobs).await);
     cluster.shared.now_ms.store(NOW + 30_000, Ordering::Relaxed);
     let (payload, lease) = take_one(&jobs).await;
@@ -165,7 +166,8 @@ async fn a_job_that_becomes_due_between_two_pages_is_listed_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_result_is_never_stamped_before_its_job() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     for (hours, is_cancelled) in [(1, false), (2, true)] {
         cluster.shared.now_ms.store(NOW + hours * 3_600_000, Ordering::Relaxed);
         let produced = put(&jobs, [job("", "", &[])]).await;
@@ -285,7 +287,8 @@ async fn a_backlog_of_one_key_does_not_block_other_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_job_is_not_delivered_and_gets_an_expired_result() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     put(&jobs, [job("{\"job_id\":7}", "", &[(TTL_HEADER, "5000")]), job("lasting", "", &[])]).await;
     cluster.shared.now_ms.store(NOW + 5_000, Ordering::Relaxed);
     assert_eq!(take_one(&jobs).await.0, "lasting");
@@ -305,7 +308,8 @@ async fn an_expired_job_is_not_delivered_and_gets_an_expired_result() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_cancelled_in_any_state_has_only_the_cancelled_result() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     put(&jobs, [job("untouched", "", &[])]).await;
     // No group exists yet.
     assert!(cancel(&jobs, 0).await.unwrap().cancelled);
@@ -337,7 +341,8 @@ async fn a_job_cancelled_in_any_state_has_only_the_cancelled_result() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_is_cancelled_as_a_worker_asks_for_it_has_one_result() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     for offset in 0..60 {
         put(&jobs, [job("now or never", "", &[])]).await;
         let (known, leased) = tokio::join!(cancel(&jobs, offset), jobs.work(work(1, 0), None));
@@ -354,7 +359,8 @@ async fn a_job_that_is_cancelled_as_a_worker_asks_for_it_has_one_result() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancellation_that_races_with_an_ack_reports_the_job_as_done() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     for offset in 0..60 {
         put(&jobs, [job("done", "", &[])]).await;
         let (_, lease) = take_one(&jobs).await;
@@ -392,7 +398,8 @@ async fn a_cancellation_is_reported_even_if_writing_its_result_is_retried() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_job_is_not_delivered_to_any_group() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     put(&jobs, ["first", "running", "half done", "other"].map(|payload| job(payload, "", &[]))).await;
     let ask = async |group: &str, count| {
         let request = wire::Work { group: group.to_owned(), ..work(count, 0) };
@@ -453,7 +460,8 @@ async fn a_paused_queue_delivers_nothing_until_it_is_resumed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_letter_is_retried_once_or_dropped() {
     let cluster = Cluster::start(1).await;
-    let (jobs, dead) = (cluster.leader(JOBS).await, cluster.leader(DEAD).await);
+    let jobs = cluster.leader(JOBS).await;
+    let dead = cluster.leader(DEAD).await;
     put(&jobs, [job("poison", "", &[(PRIORITY_HEADER, "3"), (JOB_ID_HEADER, "x")]), job("worse", "", &[])]).await;
     let dead_lettered = async {
         while dead.status().committed < 2 {
@@ -494,7 +502,8 @@ async fn a_dead_letter_is_retried_once_or_dropped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_delay_does_not_block_retention() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     put(&jobs, (0..1_000).map(|_| job("next month", "", &[(DELAY_HEADER, "2592000000")]))).await;
     let mut random = 1u64;
     for at in 0..120 {
@@ -568,7 +577,8 @@ async fn a_paused_group_holds_retention_once_it_has_polled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fetch_by_job_returns_only_the_results_of_those_jobs() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     put(&jobs, (0..4).map(|at| job(&at.to_string(), "", &[]))).await;
     let leases = take(&jobs, 4).await;
     for lease in &leases[..2] {
@@ -587,7 +597,8 @@ async fn a_fetch_by_job_returns_only_the_results_of_those_jobs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_expires_for_one_group_keeps_running_in_another() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     let brief = job("brief", "", &[(TTL_HEADER, "1000")]);
     put(&jobs, [brief.clone(), brief, job("plain", "", &[])]).await;
     let begun = take(&jobs, 2).await;
@@ -634,7 +645,8 @@ async fn a_worker_gets_only_its_job_of_a_compressed_batch() {
 #[tokio::test]
 async fn results_that_are_queued_together_share_an_entry_and_each_job_has_one() {
     let cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     put(&jobs, (0..6).map(|at| job(&at.to_string(), "", &[]))).await;
     let leases = take(&jobs, 6).await;
     let write_one = |job: &usize| {

@@ -19,7 +19,8 @@ use crate::{Edges, Partition, PartitionSpec};
 
 /// Publishes a job and writes its result as a client does.
 async fn answer(cluster: &Cluster, payload: &str, outcomes: &[i32]) -> Result<wire::Produced, Error> {
-    let (jobs, results) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let results = cluster.leader(RESULTS).await;
     put(&jobs, [job("job", "", &[])]).await;
     let (_, lease) = take_one(&jobs).await;
     let request = wire::Produce { outcomes: outcomes.to_vec(), ..with_tokens(RESULTS, [lease.token]) };

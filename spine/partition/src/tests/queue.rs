@@ -78,7 +78,8 @@ pub async fn result_of(results: &Partition, lease: &Lease) -> Result<wire::Produ
 
 /// The expiry of an operator's only instance.
 pub fn gone(operator_id: &str) -> DeadInstance {
-    let (operator_id, instance) = (operator_id.to_owned(), String::new());
+    let operator_id = operator_id.to_owned();
+    let instance = String::new();
     DeadInstance { key: OperatorKey { tenant: TENANT.into(), operator_id, instance }, others: Vec::new() }
 }
 
@@ -89,10 +90,12 @@ fn offsets(leases: &[Lease]) -> Vec<(u64, u32)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_workers_share_the_jobs_and_each_has_one_result() {
     let cluster = Cluster::start(1).await;
-    let (jobs, results) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let results = cluster.leader(RESULTS).await;
     let mut workers = tokio::task::JoinSet::new();
     for at in 0..8 {
-        let (jobs, results) = (jobs.clone(), results.clone());
+        let jobs = jobs.clone();
+        let results = results.clone();
         workers.spawn(async move {
             let operator = Operator {
                 id: format!("op-{at}"),
@@ -218,7 +221,9 @@ async fn a_lease_expires_without_renewal_or_with_its_operator() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_without_attempts_left_is_dead_lettered_once_with_its_one_result() {
     let cluster = Cluster::start(1).await;
-    let (jobs, results, dead) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await, cluster.leader(DEAD).await);
+    let jobs = cluster.leader(JOBS).await;
+    let results = cluster.leader(RESULTS).await;
+    let dead = cluster.leader(DEAD).await;
     // The responses to the first writes are lost, so dead-lettering is retried.
     cluster.shared.lost_response_count.store(3, Ordering::Relaxed);
     put_jobs(&jobs, 2).await;
@@ -283,7 +288,8 @@ async fn only_started_deliveries_count_as_attempts() {
         app: String::new(),
     };
     let renew = |leases: &[Lease], unstarted: &[Lease]| {
-        let (wire::Ack { topic, group, leases, .. }, unstarted) = (ack(leases), ack(unstarted).leases);
+        let wire::Ack { topic, group, leases, .. } = ack(leases);
+        let unstarted = ack(unstarted).leases;
         wire::Renew { topic, group, leases, unstarted, only_tells: true, ..Default::default() }
     };
     let summary = |leases: &[Lease]| leases.iter().map(|lease| (lease.offset, lease.begun)).collect::<Vec<_>>();

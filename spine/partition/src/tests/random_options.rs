@@ -44,7 +44,9 @@ async fn run(seed: u64) {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     let mut groups = ["a", "b"].map(|name| Group { name, ..Default::default() });
-    let (mut published, mut expected, mut forbidden) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let mut published = Vec::new();
+    let mut expected = BTreeSet::new();
+    let mut forbidden = BTreeSet::new();
     put(&jobs, [job("first", "", &[])]).await;
     for group in &mut groups {
         group.take(&jobs, 1, 20_000, &forbidden).await;

@@ -81,7 +81,8 @@ async fn settle(jobs: &Partition, leased: &wire::Leased) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_serves_only_its_version_and_does_not_affect_the_live_queue() {
     let mut cluster = Cluster::start(1).await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     put_jobs(&jobs, 6).await;
     let (live, _) = ask(&jobs, "1", WorkReplays::None, 4, 0).await;
     for lease in &live.leases {
@@ -110,7 +111,8 @@ async fn a_replay_serves_only_its_version_and_does_not_affect_the_live_queue() {
     settle(&jobs, &candidate).await;
     drop((jobs, answers));
     cluster.restart().await;
-    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
     jobs.configure(&running(replay(1, 5, |_| {})));
     let (rest, _) = ask(&jobs, "2", WorkReplays::Only, 3, 20_000).await;
     assert_eq!(offsets(&rest.leases), [4]);
@@ -213,7 +215,8 @@ async fn two_replays_take_turns_at_one_worker() {
 
 /// Takes jobs of a replay until there are `count`.
 async fn take_all(jobs: &Partition, count: usize) -> (Vec<u64>, Vec<String>) {
-    let (mut taken, mut texts) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut texts = Vec::new();
     while taken.len() < count {
         let (leased, payloads) = ask(jobs, "2", WorkReplays::Only, 1_000, 20_000).await;
         assert!(!leased.leases.is_empty(), "{} of {count} jobs in time", taken.len());
@@ -284,7 +287,8 @@ async fn a_promoted_version_replaces_the_versions_that_it_retires() {
 async fn skipped_jobs_are_counted_once_across_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
-    let (wanted, gpu) = (job(r#"{"n":1}"#, "", &[]), job(r#"{"n":1}"#, "", &[(NEEDS_HEADER, "gpu")]));
+    let wanted = job(r#"{"n":1}"#, "", &[]);
+    let gpu = job(r#"{"n":1}"#, "", &[(NEEDS_HEADER, "gpu")]);
     put(&jobs, [wanted.clone(), job("{}", "", &[]), job(r#"{"n":0}"#, "", &[]), gpu.clone(), gpu, wanted]).await;
     let state = replay(0, 6, |spec| (spec.filter, spec.may_skip) = ("data.n > 0".into(), true));
     jobs.configure(&running(state.clone()));
@@ -311,7 +315,8 @@ async fn skipped_jobs_are_counted_once_across_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replays_and_live_jobs_share_each_limit_of_the_queue() {
-    let (none, hourly) = (wire::QueueSettings::default(), Some(wire::Rate { count: 1, period_ms: 3_600_000 }));
+    let none = wire::QueueSettings::default();
+    let hourly = Some(wire::Rate { count: 1, period_ms: 3_600_000 });
     for (queue, is_rate) in [
         (wire::QueueSettings { concurrency: 1, ..none }, false),
         (wire::QueueSettings { key_concurrency: 1, ..none }, false),

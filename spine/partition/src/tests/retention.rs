@@ -296,7 +296,8 @@ async fn a_replay_holds_results_until_an_hour_after_its_end() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_holds_results_until_its_follow_up_is_settled() {
     let cluster = Cluster::start(1).await;
-    let (jobs, results) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let jobs = cluster.leader(JOBS).await;
+    let results = cluster.leader(RESULTS).await;
     let advance = || cluster.shared.now_ms.fetch_add(60_000, Ordering::Relaxed) + 60_000;
     let configure = |retention_ms: u64| {
         let config = wire::TopicConfig { retention_ms, retention_bytes: 0, ..topic(RESULTS) };

@@ -43,7 +43,8 @@ pub(crate) fn warning(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> O
     if dropped.is_empty() {
         return None;
     }
-    let (name, dropped) = (&edge.name, dropped.join(", "));
+    let name = &edge.name;
+    let dropped = dropped.join(", ");
     if source_has_class(TopicClass::Jobs) || source_has_class(TopicClass::Dead) {
         return Some(format!(
             "edge {name:?} drops these options of the jobs in {:?}: {dropped}; add `job_options: keep` to keep them, or \

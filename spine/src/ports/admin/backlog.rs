@@ -70,7 +70,8 @@ async fn measure(statuses: &PartitionStatuses, query: &str) -> Result<GroupBackl
         return Err(invalid("topic", format_args!("topic {name:?} is not a jobs topic, so it has no backlog")));
     }
     let leaders = statuses.leader_statuses(&topic).await;
-    let (count, missing_count) = (topic.partitions.len(), topic.partitions.len() - leaders.len());
+    let count = topic.partitions.len();
+    let missing_count = topic.partitions.len() - leaders.len();
     if missing_count > 0 {
         let message = format_args!(
             "{missing_count} of the {count} partitions of {name:?} have no leader that responds; see `arqon cluster status`"
@@ -92,7 +93,8 @@ fn largest(leaders: &[wire::PartitionStatus]) -> GroupBacklog {
 }
 
 fn total(leaders: &[wire::PartitionStatus], group: &str) -> GroupBacklog {
-    let (mut ready, mut running) = (0, 0);
+    let mut ready = 0;
+    let mut running = 0;
     for leader in leaders {
         let of = |group: &str| leader.backlogs.iter().find(|backlog| backlog.group == group);
         let Some(backlog) = of(group).or_else(|| of("")) else { continue };

@@ -45,11 +45,13 @@ pub(crate) async fn accept<F: Future<Output = &'static str> + Send>(
             // Close without an error frame: sending one would use the resources that have run out.
             continue;
         };
-        let (metrics, run) = (port.metrics.clone(), run.clone());
+        let metrics = port.metrics.clone();
+        let run = run.clone();
         let tls = certificates.as_ref().map(|certificates| certificates.client());
         sessions.spawn(async move {
             metrics.connections.inc();
-            let (client, deadline) = (from.ip(), Instant::now() + HANDSHAKE_TIMEOUT);
+            let client = from.ip();
+            let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
             let end = match handshake_step(deadline, &permit, halves(stream, tls.as_ref())).await {
                 Some(Ok((reader, writer))) => run(Accepted { permit, slot, client, deadline, reader, writer }).await,
                 Some(Err(error)) => {

@@ -111,7 +111,8 @@ impl Attached {
 
     /// Dispatches a frame to its client without waiting for that client.
     async fn dispatch(&mut self, mut received: Received) {
-        let (client, request_id) = (received.client, received.frame.request_id);
+        let client = received.client;
+        let request_id = received.frame.request_id;
         match received.frame.body {
             Some(Body::Attach(attach)) => return self.attach(request_id, attach).await,
             Some(Body::Detach(_)) => return drop(self.queues.by_client.remove(&client)),

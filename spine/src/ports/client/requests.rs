@@ -243,7 +243,8 @@ impl Requests {
         let decoded_size = if size > SMALL_SIZE_MAX { request.encoded_len() * DECODED_FACTOR } else { 0 };
         let received = if decoded_size > 0 { shared.share.received(decoded_size).await } else { None };
         drop(memory);
-        let (shared, is_work) = (shared.clone(), matches!(request, Body::Work(_)));
+        let shared = shared.clone();
+        let is_work = matches!(request, Body::Work(_));
         tokio::spawn(async move {
             let responding = async {
                 let response = catch_panic(shared.handle(request)).await;
@@ -305,7 +306,8 @@ impl Shared {
         body: Bytes,
         received: Option<Reservation>,
     ) -> bool {
-        let (records, session) = (&self.port.api.records, self.credentials.session());
+        let records = &self.port.api.records;
+        let session = self.credentials.session();
         if body.is_empty() && !request.producer_id.is_empty() {
             let opened =
                 catch_panic_sync(|| records.open_producer(&session, &request)).map(Body::Produced).map(Reply::plain);
@@ -432,7 +434,8 @@ impl Shared {
         fetched: wire::Fetched,
         batches: Vec<Batch>,
     ) -> Response {
-        let (size, memory_size) = (size_of(&batches), memory_size_of(&batches));
+        let size = size_of(&batches);
+        let memory_size = memory_size_of(&batches);
         if let Some(quota) = self.try_acquire_quota(lock, size, memory_size) {
             return Ok(Reply { body: Body::Fetched(fetched), batches, quota: Some(quota), receipt: None });
         }

@@ -172,7 +172,8 @@ macro_rules! service {
                 self.require_usable_metadata(stringify!($method)).await?;
                 let (session, request) = self.authenticate(request).await?;
                 let change = self.api.audit.log.change_in_call(stringify!($request), &request);
-                let (api, session) = (self.api.clone(), Arc::new(session));
+                let api = self.api.clone();
+                let session = Arc::new(session);
                 let caller = (session.clone(), origin);
                 let operation = async move { api.$subject.$operation(&session, request)$(.$wait)?.map($respond) };
                 self.run(caller, change, Box::pin(operation)).await

@@ -82,7 +82,8 @@ impl Client {
 
     /// Like [`Self::topic`], by id.
     pub(super) fn topic_with_id(&self, id: Uuid) -> Option<Arc<Topic>> {
-        let (published, session) = (self.router.metadata.published(), self.session());
+        let published = self.router.metadata.published();
+        let session = self.session();
         let has_id = |topic: &&Arc<Topic>| id.starts_with(&topic.id.to_be_bytes()) && uuid_of(topic) == id;
         let found = published.state.topics_of(&session.tenant).find(has_id);
         found.filter(|topic| self.topic(&topic.config.name).is_ok()).cloned()
@@ -99,7 +100,8 @@ impl Client {
         request: R,
         operation: impl FnOnce(Arc<Api>, Arc<Session>, R) -> F,
     ) -> Result<T, Error> {
-        let (log, origin) = (&self.api.audit.log, Origin { client: Some(self.address), shield: None });
+        let log = &self.api.audit.log;
+        let origin = Origin { client: Some(self.address), shield: None };
         let change = log.change_in_call(name, &request).expect("only changes are audited");
         let operation = Box::pin(operation(self.api.clone(), self.session(), request));
         log.perform((self.session(), origin), change, operation).await.result
@@ -122,7 +124,8 @@ impl Client {
     }
 
     async fn dispatch_rare(&self, header: &RequestHeader, request: Request) -> Result<Reply, End> {
-        let (reply, version) = (|response: &dyn Encode| Reply::new(header, response), header.version);
+        let reply = |response: &dyn Encode| Reply::new(header, response);
+        let version = header.version;
         Ok(match request {
             Request::ApiVersions(_) => reply(&header.api_versions()),
             Request::Metadata(request) => reply(&self.metadata(header, request).await),

@@ -25,14 +25,16 @@ impl Client {
     pub(super) async fn describe_cluster(&self) -> DescribeClusterResponse {
         let brokers = Topology::of(&self.router).await.brokers();
         let brokers = brokers.into_iter().map(|Broker { id, host, port, rack }| ClusterBroker { id, host, port, rack });
-        let (brokers, cluster_id) = (brokers.collect::<Vec<_>>(), self.port.clients.cluster.clone());
+        let brokers = brokers.collect::<Vec<_>>();
+        let cluster_id = self.port.clients.cluster.clone();
         // Any node takes administration requests.
         let controller = brokers.first().map_or(-1, |first| first.id);
         DescribeClusterResponse { cluster_id, controller, brokers, ..Default::default() }
     }
 
     pub(super) async fn metadata(&self, header: &RequestHeader, request: MetadataRequest) -> MetadataResponse {
-        let (session, mut topics) = (self.session(), Vec::new());
+        let session = self.session();
+        let mut topics = Vec::new();
         if let Some(mut wanted) = request.topics.filter(|wanted| header.version > 0 || !wanted.is_empty()) {
             wanted.iter_mut().for_each(|topic| drop(topic.name.take_if(|_| topic.id != Uuid::default())));
             deduplicate(&mut wanted, |topic| (topic.id, topic.name.clone()));
@@ -52,11 +54,12 @@ impl Client {
         let mut topology = Topology::of(&self.router).await;
         let found: Vec<&Topic> = topics.iter().flatten().map(Arc::as_ref).collect();
         topology.find_leaders(&found, &self.port.reports).await;
-        let (brokers, lagging) = (topology.brokers(), topology.lagging(&self.port.reports).await);
+        let brokers = topology.brokers();
+        let lagging = topology.lagging(&self.port.reports).await;
         let describe = |topic: Arc<Topic>| Self::topic_metadata(&topic, &topology, &brokers, &lagging);
         let topics = topics.into_iter().map(|found| found.map_or_else(identity, describe)).collect();
-        let (cluster_id, controller) =
-            (self.port.clients.cluster.clone(), brokers.first().map_or(-1, |first| first.id));
+        let cluster_id = self.port.clients.cluster.clone();
+        let controller = brokers.first().map_or(-1, |first| first.id);
         MetadataResponse { brokers, cluster_id, controller, topics, ..Default::default() }
     }
 
@@ -173,8 +176,8 @@ impl Client {
         };
         let describe = |key: String| {
             let found = find(&key);
-            let (error, Broker { id, host, port, .. }) =
-                (found.as_ref().err().cloned().unwrap_or_default(), found.unwrap_or_default());
+            let error = found.as_ref().err().cloned().unwrap_or_default();
+            let Broker { id, host, port, .. } = found.unwrap_or_default();
             Coordinator { key, id, host, port, error }
         };
         let Coordinator { id, host, port, error: Refusal { code, message }, .. } = describe(request.key);

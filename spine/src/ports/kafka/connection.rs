@@ -100,7 +100,8 @@ struct Connection {
 
 pub(super) async fn run(port: Arc<KafkaPort>, accepted: Accepted) -> End {
     let Accepted { mut permit, slot, client: address, deadline, reader, writer } = accepted;
-    let (clients, (responses, queue)) = (&*port.clients, mpsc::channel(PIPELINE_LENGTH_MAX));
+    let clients = &*port.clients;
+    let (responses, queue) = mpsc::channel(PIPELINE_LENGTH_MAX);
     let reading = async {
         let frames = Frames::new(reader, clients.budget.clone());
         let mut connection = Connection { port: port.clone(), address, frames, responses: Responses(responses) };
@@ -191,7 +192,8 @@ impl Connection {
         loop {
             let received =
                 self.receive(anonymous_token.map_or(sasl::FRAME_SIZE_MAX, |_| limits::KAFKA_REQUEST_SIZE_MAX)).await?;
-            let (header, client_id) = (&received.header, received.header.client_id.clone());
+            let header = &received.header;
+            let client_id = received.header.client_id.clone();
             match &received.request {
                 Request::ApiVersions(_) => self.responses.send(Reply::new(header, &header.api_versions())).await?,
                 Request::SaslHandshake(request) => {

@@ -39,7 +39,8 @@ impl Source {
 
     /// Resolves when a fetch at `offset` has records or an error to return.
     async fn changed(&self, offset: i64) {
-        let (mut readable, mut status) = (self.partition.group().readable(), self.partition.group().watch());
+        let mut readable = self.partition.group().readable();
+        let mut status = self.partition.group().watch();
         while self.end() as i64 == offset && self.partition.require_leader().is_ok() {
             let changed = tokio::select! {
                 changed = readable.changed() => changed,
@@ -92,7 +93,8 @@ impl Source {
         let mut out = OutgoingBatch::with_capacity(size.min(size_max));
         out.log_append_time_ms = batches.first().and_then(|batch| batch.header.log_append_time_ms());
         'batches: for batch in batches {
-            let (first, time_ms) = (batch.header.base_offset.0, batch.header.time_ms);
+            let first = batch.header.base_offset.0;
+            let time_ms = batch.header.time_ms;
             let stamps = if has_results { decode_stamps(&batch.stamps, batch.header.record_count)? } else { None };
             let mut records = RecordCursor::new(batch)?;
             (first..next).try_for_each(|_| records.skip())?;
@@ -161,7 +163,8 @@ struct Pass {
 type Sources<'a> = [ByName<(&'a FetchPartition, Result<Source, Code>)>];
 
 async fn read_all(sources: &Sources<'_>, size_max: usize) -> Pass {
-    let (mut pass, deadline) = (Pass::default(), Instant::now() + READ_TIME_MAX);
+    let mut pass = Pass::default();
+    let deadline = Instant::now() + READ_TIME_MAX;
     for topic in sources {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for (wanted, source) in &topic.partitions {
@@ -199,8 +202,8 @@ async fn read_all(sources: &Sources<'_>, size_max: usize) -> Pass {
 impl Client {
     /// `known_epoch` is the leader epoch that the client expects, or negative.
     fn source(&self, topic: &str, index: u32, known_epoch: i32) -> Result<Source, Code> {
-        let (session, request) =
-            (self.session(), wire::Fetch { topic: topic.to_owned(), partition: index, ..Default::default() });
+        let session = self.session();
+        let request = wire::Fetch { topic: topic.to_owned(), partition: index, ..Default::default() };
         let partition = self.api.records.fetch_source(&session, &request)?;
         partition.require_leader()?;
         let wire::PartitionPlacement { recoveries, restores, restored_end, .. } =
@@ -262,7 +265,8 @@ impl Client {
             changes.extend(ends.into_iter().map(|(source, end)| source.changed(end as i64)));
             timeout_at(deadline, changes.next()).await.ok();
         };
-        let (lock, size) = (self.share.lock_responses().await, pass.size);
+        let lock = self.share.lock_responses().await;
+        let size = pass.size;
         let mut memory = self.share.try_reserve(&lock, size);
         if memory.is_none() {
             drop(pass);

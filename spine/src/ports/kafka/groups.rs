@@ -44,7 +44,8 @@ fn describe(group: String, view: GroupView) -> DescribedGroup {
         host: it.host,
         assignment: it.assignment,
     });
-    let (mut members, mut state) = (members.collect::<Vec<_>>(), state);
+    let mut members = members.collect::<Vec<_>>();
+    let mut state = state;
     for (_, native) in view.topics.iter().filter(|(_, group)| group.has_native_members()) {
         state = if members.is_empty() { "Stable" } else { state };
         members.extend(native.members().map(|(id, member)| {
@@ -89,7 +90,8 @@ impl Client {
         let JoinGroupRequest { group, member, instance, protocol_type, protocols, .. } = request;
         // They keep the whole frame in memory.
         drop(protocols);
-        let (coordinator, caller) = (self.coordinator(&group), self.caller(group, member.clone(), instance, -1));
+        let coordinator = self.coordinator(&group);
+        let caller = self.caller(group, member.clone(), instance, -1);
         let joined = async { coordinator?.kafka_groups().join(caller, protocol_type, new?, header.version).await };
         joined.await.unwrap_or_else(|code| JoinGroupResponse { code, member, ..Default::default() })
     }
@@ -121,7 +123,8 @@ impl Client {
             name: it.name.clone(),
             metadata: Bytes::copy_from_slice(&it.metadata),
         };
-        let (uuid, client_id) = (uuid::Uuid::from_u128(random_id()), printable(client_id));
+        let uuid = uuid::Uuid::from_u128(random_id());
+        let client_id = printable(client_id);
         Ok(wire::KafkaMember {
             id: format!("{}-{uuid}", instance_id.as_ref().unwrap_or(&client_id)),
             uuid: Bytes::copy_from_slice(uuid.as_bytes()),
@@ -149,14 +152,16 @@ impl Client {
 
     pub(super) async fn sync_group(&self, request: SyncGroupRequest) -> SyncGroupResponse {
         let SyncGroupRequest { group, member, instance, generation, assignments, .. } = request;
-        let (coordinator, caller) = (self.coordinator(&group), self.caller(group, member, instance, generation));
+        let coordinator = self.coordinator(&group);
+        let caller = self.caller(group, member, instance, generation);
         let synced = async { coordinator?.kafka_groups().sync(caller, assignments).await };
         synced.await.unwrap_or_else(|code| SyncGroupResponse { code, ..Default::default() })
     }
 
     pub(super) async fn heartbeat(&self, request: HeartbeatRequest) -> HeartbeatResponse {
         let HeartbeatRequest { group, member, instance, generation } = request;
-        let (coordinator, caller) = (self.coordinator(&group), self.caller(group, member, instance, generation));
+        let coordinator = self.coordinator(&group);
+        let caller = self.caller(group, member, instance, generation);
         let heard = async { coordinator?.kafka_groups().heartbeat(caller).await };
         HeartbeatResponse { throttle_ms: 0, code: heard.await.err().unwrap_or_default() }
     }
@@ -203,7 +208,8 @@ impl Client {
 
     /// Clients merge the lists of all brokers. `None` if that would leave out the groups of a partition without a leader.
     async fn coordinated_groups(&self) -> Option<Vec<ListedGroup>> {
-        let (session, mut groups) = (self.session(), self.list_share_groups());
+        let session = self.session();
+        let mut groups = self.list_share_groups();
         let topology = Topology::of(&self.router).await;
         for placement in &self.api.groups.consumer_topic().ok()?.partitions {
             if topology.leader(placement)? != self.router.node {
@@ -236,8 +242,10 @@ impl Client {
     }
 
     async fn delete_group(&self, group: &str) -> Result<(), Code> {
-        let (view, coordinator) = (self.group(group).await?.ok_or(Code::GroupIdNotFound)?, self.coordinator(group)?);
-        let (topics, session) = (Vec::from_iter(topics_of(&view)), self.session());
+        let view = self.group(group).await?.ok_or(Code::GroupIdNotFound)?;
+        let coordinator = self.coordinator(group)?;
+        let topics = Vec::from_iter(topics_of(&view));
+        let session = self.session();
         let is_allowed = topics.iter().all(|topic| Need::Group(Verb::Admin, topic, group).is_met_by(&session));
         let request = wire::DeleteGroupRequest { topic: topics.join(","), group: group.to_owned(), force: false };
         let group = group.to_owned();

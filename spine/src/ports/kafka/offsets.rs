@@ -55,16 +55,19 @@ impl Client {
         topics: &[ByName<NewOffset>],
         verbs: &[Verb],
     ) -> Vec<ByName<PartitionCode>> {
-        let (mut commits, mut codes) = (Vec::new(), Vec::new());
+        let mut commits = Vec::new();
+        let mut codes = Vec::new();
         for wanted in topics {
-            let (topic, mut partitions) = (self.topic_of_group(&wanted.name, &caller.group, verbs), Vec::new());
+            let topic = self.topic_of_group(&wanted.name, &caller.group, verbs);
+            let mut partitions = Vec::new();
             codes.push(wanted.map(|new| {
                 let added =
                     topic.clone().and_then(|topic| commit_of(&topic, new)).map(|commit| partitions.push(commit));
                 PartitionCode { index: new.index, code: added.err().unwrap_or_default() }
             }));
             if let (Ok(topic), false) = (topic, partitions.is_empty()) {
-                let (topic_id, partition_count) = (topic.uuid(), topic.partitions.len() as u32);
+                let topic_id = topic.uuid();
+                let partition_count = topic.partitions.len() as u32;
                 commits.push(wire::KafkaTopicCommit {
                     topic: wanted.name.clone(),
                     topic_id,
@@ -84,7 +87,8 @@ impl Client {
 
     /// A reset looks like the commit of a consumer that chooses its own partitions, so only the first one is audited.
     async fn store(&self, caller: GroupCaller, commits: Vec<wire::KafkaTopicCommit>) -> Result<(), Code> {
-        let (coordinator, group) = (self.coordinator(&caller.group)?, caller.group.clone());
+        let coordinator = self.coordinator(&caller.group)?;
+        let group = caller.group.clone();
         let topics: Vec<_> = commits.iter().map(|commit| commit.topic.clone()).collect();
         let deletes = commits.iter().flat_map(|commit| &commit.partitions).any(|new| new.position.is_none());
         let is_audited = caller.member.is_empty() && {
@@ -119,8 +123,8 @@ impl Client {
         if let Err(code) = self.group(&request.group).await.and_then(|view| view.ok_or(Code::GroupIdNotFound)) {
             return OffsetDeleteResponse { code, ..Default::default() };
         }
-        let (caller, mut response) =
-            (self.caller(request.group, String::new(), None, -1), OffsetDeleteResponse::default());
+        let caller = self.caller(request.group, String::new(), None, -1);
+        let mut response = OffsetDeleteResponse::default();
         for topic in request.topics {
             let deletions = topic.map(|&index| NewOffset { index, offset: -1, ..Default::default() });
             response.topics.extend(self.commit(caller.clone(), &[deletions], &[Verb::Admin]).await);
@@ -150,9 +154,12 @@ impl Client {
             }
             (view, _) => view.map(|view| self.stored_offsets(&view.unwrap_or_default())),
         };
-        let (code, mut stored) = (stored.as_ref().err().copied().unwrap_or_default(), stored.unwrap_or_default());
+        let code = stored.as_ref().err().copied().unwrap_or_default();
+        let mut stored = stored.unwrap_or_default();
         let Some(wanted) = wanted else { return GroupOffsets { group, topics: stored, code } };
-        let (session, mut topics, mut seen) = (self.session(), Vec::new(), BTreeSet::new());
+        let session = self.session();
+        let mut topics = Vec::new();
+        let mut seen = BTreeSet::new();
         for topic in &wanted {
             let code =
                 if Need::AnyOfTopic(&topic.name).is_met_by(&session) { code } else { Code::TopicAuthorizationFailed };
@@ -169,10 +176,13 @@ impl Client {
 
     /// Asks the new coordinator, because librdkafka retries only briefly, and then leaves its partitions unread.
     async fn remote_offsets(&self, group: &str, wanted: &[ByName<u32>]) -> Option<Vec<ByName<CommittedOffset>>> {
-        let (session, coordinator, mut topics) = (self.session(), self.coordinator_placement(group).ok()?, Vec::new());
+        let session = self.session();
+        let coordinator = self.coordinator_placement(group).ok()?;
+        let mut topics = Vec::new();
         let names: BTreeSet<_> = wanted.iter().map(|topic| &topic.name).collect();
         for name in names.into_iter().filter(|name| Need::AnyOfTopic(name).is_met_by(&session)) {
-            let (tenant, topic_id) = (session.tenant.clone(), self.topic(name).ok()?.uuid());
+            let tenant = session.tenant.clone();
+            let topic_id = self.topic(name).ok()?.uuid();
             let request = wire::ListConsumersRequest { group: coordinator.group, tenant, topic_id };
             let all = self.router.call_at_leader::<ListConsumers>(&coordinator, &request).await.ok()?.groups;
             let own = all.iter().filter(|it| it.key.as_ref().is_some_and(|key| key.name == group));
@@ -185,7 +195,8 @@ impl Client {
 
     /// The offsets that the client may see, without those of deleted topics.
     fn stored_offsets(&self, view: &GroupView) -> Vec<ByName<CommittedOffset>> {
-        let (session, mut topics) = (self.session(), Vec::new());
+        let session = self.session();
+        let mut topics = Vec::new();
         for (key, group) in view.topics.iter().filter(|(_, group)| Need::AnyOfTopic(&group.topic).is_met_by(&session)) {
             // A topic that this node has yet to hear of keeps its offsets, or the client would reset them.
             let expected = ExpectedTopic { topic_id: &key.topic_id, partition: u32::MAX, recoveries: 0 };

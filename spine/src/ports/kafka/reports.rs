@@ -73,7 +73,8 @@ impl ReportCache {
     }
 
     async fn poll(&self, known: &mut Known) {
-        let (router, started_at) = (&self.reports.router, Instant::now());
+        let router = &self.reports.router;
+        let started_at = Instant::now();
         let others = call_all::<GetReport>(REPORT_TIMEOUT, &router.host, router.others(), &()).await;
         known.reports = others.into_iter().chain([(router.node, self.reports.own())]).collect();
         for (leader, report) in known.reports.iter() {

@@ -51,8 +51,8 @@ impl Authentication<'_> {
             return Ok(session);
         }
         let Ok((header, Request::SaslAuthenticate(request))) = Request::decode(&frame) else { return Err(REJECTED) };
-        let (verified, mut response) =
-            (self.verify(mechanism.token(&request.message)).await, SaslAuthenticateResponse::default());
+        let verified = self.verify(mechanism.token(&request.message)).await;
+        let mut response = SaslAuthenticateResponse::default();
         match &verified {
             Ok(session) => {
                 // Rounded down, so that the client renews in time.

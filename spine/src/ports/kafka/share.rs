@@ -58,8 +58,8 @@ impl Client {
 
     /// A queue that the client may work on as a member of `group`.
     pub(super) fn queue(&self, name: &str, group: &str) -> Result<Arc<Topic>, Error> {
-        let (session, request) =
-            (self.session(), wire::Work { topic: name.to_owned(), group: group.to_owned(), ..Default::default() });
+        let session = self.session();
+        let request = wire::Work { topic: name.to_owned(), group: group.to_owned(), ..Default::default() };
         check_tenant("group", group).and(check_topic(name))?;
         self.api.jobs.check_worker(&session, &request)?;
         let topic = self.router.topic(&session, name)?;
@@ -78,7 +78,8 @@ impl Client {
         header: &RequestHeader,
         request: ShareGroupHeartbeatRequest,
     ) -> ShareGroupHeartbeatResponse {
-        let (member, interval_ms) = (Some(request.member.clone()), HEARTBEAT_INTERVAL.as_millis() as i32);
+        let member = Some(request.member.clone());
+        let interval_ms = HEARTBEAT_INTERVAL.as_millis() as i32;
         match self.update_member(&header.client_id, request) {
             Ok(response) => ShareGroupHeartbeatResponse { member, interval_ms, ..response },
             Err(error) => ShareGroupHeartbeatResponse { error, ..Default::default() },
@@ -91,11 +92,13 @@ impl Client {
         request: ShareGroupHeartbeatRequest,
     ) -> Result<ShareGroupHeartbeatResponse, Refusal> {
         let ShareGroupHeartbeatRequest { group, member: id, epoch, topics, .. } = request;
-        let (session, is_full_request) = (self.session(), topics.is_some());
+        let session = self.session();
+        let is_full_request = topics.is_some();
         self.coordinator(&group)?;
         authorize(&session, &Need::Member(&group))
             .map_err(|cause| Code::GroupAuthorizationFailed.because(cause.message))?;
-        let (key, mut all) = ((group, self.worker_name(&id)), lock(&self.port.share_members));
+        let key = (group, self.worker_name(&id));
+        let mut all = lock(&self.port.share_members);
         let members = all.entry(session.tenant.clone()).or_default();
         let known = members.remove(&key);
         if epoch < 0 {
@@ -129,7 +132,9 @@ impl Client {
         if recent.is_none() {
             self.renew_leases(key.clone(), assigned.clone());
         }
-        let (id, client_id, host) = (printable(&id), printable(client_id), format!("/{}", self.address));
+        let id = printable(&id);
+        let client_id = printable(client_id);
+        let host = format!("/{}", self.address);
         let renewed_at = recent.unwrap_or_else(Instant::now);
         members.insert(key, Member { id, client_id, host, epoch, subscribed, assigned, renewed_at });
         Ok(ShareGroupHeartbeatResponse { epoch, assignment, ..Default::default() })
@@ -137,10 +142,11 @@ impl Client {
 
     /// A renewal that fails is made up for by the next heartbeat.
     fn renew_leases(&self, (worker_group, worker): (String, String), queues: Vec<Arc<Topic>>) {
-        let (router, request) = (self.router.clone(), wire::RenewWorkerRequest { group: 0, worker_group, worker });
+        let router = self.router.clone();
+        let request = wire::RenewWorkerRequest { group: 0, worker_group, worker };
         let renew = |placement: wire::PartitionPlacement| {
-            let (router, request) =
-                (router.clone(), wire::RenewWorkerRequest { group: placement.group, ..request.clone() });
+            let router = router.clone();
+            let request = wire::RenewWorkerRequest { group: placement.group, ..request.clone() };
             async move { router.call_at_leader::<RenewWorker>(&placement, &request).await.ok() }
         };
         let renewals = join_all(queues.iter().flat_map(|queue| queue.partitions.clone()).map(renew));
@@ -149,7 +155,8 @@ impl Client {
 
     /// The live members on whose topics the client has a permission, with their groups.
     fn visible_members(&self) -> Vec<(String, Member)> {
-        let (session, all) = (self.session(), lock(&self.port.share_members));
+        let session = self.session();
+        let all = lock(&self.port.share_members);
         let is_visible =
             |member: &Member| member.subscribed.iter().all(|topic| Need::AnyOfTopic(topic).is_met_by(&session));
         let members = all.get(&session.tenant).into_iter().flatten().filter(|(_, it)| it.is_alive() && is_visible(it));

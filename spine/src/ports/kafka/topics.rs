@@ -192,7 +192,8 @@ impl Client {
     }
 
     async fn alter(&self, topic: &Topic, request: wire::AlterTopicRequest, validate_only: bool) -> Result<(), Error> {
-        let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());
+        let tenant = topic.config.tenant.clone();
+        let name = topic.config.name.clone();
         let grows_queue = request.partitions.is_some() && topic.config.class == TopicClass::Jobs.name();
         if grows_queue && (topic.growth.is_some() || !self.api.topics.is_empty(&tenant, topic).await?) {
             authorize(&self.session(), &Need::Topic(Verb::Admin, &name))?;
@@ -296,7 +297,8 @@ impl Client {
                 }
                 _ => Err(Code::InvalidRequest.because("only topics, groups and this broker have settings")),
             };
-            let (error, mut settings) = (found.as_ref().err().cloned().unwrap_or_default(), found.unwrap_or_default());
+            let error = found.as_ref().err().cloned().unwrap_or_default();
+            let mut settings = found.unwrap_or_default();
             settings.retain(|setting| wanted.is_empty() || wanted.contains(&setting.name));
             DescribedResource { error, kind, name, settings }
         };

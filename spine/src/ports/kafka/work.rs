@@ -70,7 +70,8 @@ impl Client {
     pub(super) async fn share_fetch(&self, header: &RequestHeader, request: ShareFetchRequest) -> Reply {
         let mut worker = Worker::new(self, request.group.clone(), &request.member, request.epoch);
         worker.acknowledge_all(&request.topics).await;
-        let (mut response, mut receipt) = (ShareFetchResponse { lease_ms: LEASE_MS, ..Default::default() }, None);
+        let mut response = ShareFetchResponse { lease_ms: LEASE_MS, ..Default::default() };
+        let mut receipt = None;
         if let Err(error) = worker.update_session(&request) {
             return Reply::new(header, &ShareFetchResponse { error, ..response });
         }
@@ -163,8 +164,10 @@ impl<'a> Worker<'a> {
 
     async fn acknowledge(&self, key: Key, all: &[Acknowledgement]) -> Result<(), Refusal> {
         let partition = self.partition(key)?;
-        let (held, mut is_any_lost) = (partition.held_leases(&self.group, &self.name)?, false);
-        let (mut by_kind, mut end) = (BTreeMap::<_, Vec<_>>::new(), -1);
+        let held = partition.held_leases(&self.group, &self.name)?;
+        let mut is_any_lost = false;
+        let mut by_kind = BTreeMap::<_, Vec<_>>::new();
+        let mut end = -1;
         for &Acknowledgement { first, last, ref kinds } in all {
             let count = last.abs_diff(first).saturating_add(1) as usize;
             let has_kinds = [1, count].contains(&kinds.len()) && kinds.iter().all(|kind| (GAP..=RENEW).contains(kind));
@@ -199,9 +202,12 @@ impl<'a> Worker<'a> {
         kind: i8,
         leases: Vec<wire::LeaseRef>,
     ) -> Result<wire::Settled, Error> {
-        let (jobs, credentials) = (&self.client.api.jobs, &self.client.credentials);
-        let (topic, partition, group, queue_id) =
-            (at.topic().name.clone(), at.partition().0, self.group.clone(), held.queue_id);
+        let jobs = &self.client.api.jobs;
+        let credentials = &self.client.credentials;
+        let topic = at.topic().name.clone();
+        let partition = at.partition().0;
+        let group = self.group.clone();
+        let queue_id = held.queue_id;
         match kind {
             ACCEPT | REJECT => jobs.ack(credentials, wire::Ack { topic, partition, group, leases, queue_id }).await,
             RENEW => {
@@ -234,7 +240,8 @@ impl<'a> Worker<'a> {
         state: &mut SessionPartition,
         grace: Duration,
     ) -> Result<Partition, Refusal> {
-        let (partition, now) = (self.partition(key)?, Instant::now());
+        let partition = self.partition(key)?;
+        let now = Instant::now();
         let term = Some(partition.require_leader()?);
         let is_due = !state.orphans.is_empty() && state.checked_at.is_none_or(|at| at + ORPHAN_CHECK_INTERVAL <= now);
         if state.term == term && !is_due {
@@ -261,7 +268,9 @@ impl<'a> Worker<'a> {
     /// Leases up to `count` jobs from one partition of the session.
     async fn fetch(&mut self, count: u32, wait_ms: u32) -> Option<Receipt> {
         let deadline = Instant::now() + Duration::from_millis(wait_ms.into());
-        let (mut states, mut sources, mut errors) = (self.partitions.take()?, Vec::new(), Vec::new());
+        let mut states = self.partitions.take()?;
+        let mut sources = Vec::new();
+        let mut errors = Vec::new();
         for (key, state) in &mut states {
             match self.settle_orphans(*key, state, ORPHAN_GRACE).await {
                 _ if !state.is_fetched => {}
@@ -309,9 +318,13 @@ impl<'a> Worker<'a> {
         wait_ms: u32,
         errors: &mut Vec<(Key, Refusal)>,
     ) -> Option<(Key, Grant)> {
-        let (jobs, session, mut polls) = (&self.client.api.jobs, &self.client.session(), FuturesUnordered::new());
+        let jobs = &self.client.api.jobs;
+        let session = &self.client.session();
+        let mut polls = FuturesUnordered::new();
         for (key, source) in sources {
-            let (topic, group, worker) = (source.topic().name.clone(), self.group.clone(), self.name.clone());
+            let topic = source.topic().name.clone();
+            let group = self.group.clone();
+            let worker = self.name.clone();
             let mut request =
                 wire::Work { topic, partition: key.1, group, worker, jobs_max, wait_ms, ..Default::default() };
             let poll = async move {
@@ -332,11 +345,13 @@ impl<'a> Worker<'a> {
 
 /// Adds each leased job as a batch of its own, because their offsets may be far apart.
 fn deliver(leases: &[wire::Lease], batches: &[Batch], response: &mut SharedPartition) -> Result<(), DecodeError> {
-    let (leases, mut jobs) = (leases.iter().map(|it| (it.offset, it)).collect::<BTreeMap<_, _>>(), BTreeMap::new());
+    let leases = leases.iter().map(|it| (it.offset, it)).collect::<BTreeMap<_, _>>();
+    let mut jobs = BTreeMap::new();
     for batch in batches {
         records::<DecodeError>(batch, |index, record| {
             if let Some(lease) = leases.get(&(batch.header.base_offset.0 + u64::from(index))) {
-                let (mut out, token) = (OutgoingBatch::default(), headers::encode_lease(&lease.token));
+                let mut out = OutgoingBatch::default();
+                let token = headers::encode_lease(&lease.token);
                 out.log_append_time_ms = batch.header.log_append_time_ms();
                 out.push(lease.offset, batch.header.time_ms, &record, &[(headers::LEASE, &token)], 0);
                 jobs.insert(lease.offset, out.finish(-1));

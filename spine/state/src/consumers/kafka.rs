@@ -71,7 +71,9 @@ impl Consumers {
         for (key, member, topic) in subscriptions(&new) {
             let Some(id) = MemberId::new(&member.uuid) else { continue };
             let group = self.get_or_create(key, &topic.topic, topic.partition_count);
-            let (client, protocol, session_ms) = (member.client_id.clone(), PROTOCOL.to_owned(), member.session_ms);
+            let client = member.client_id.clone();
+            let protocol = PROTOCOL.to_owned();
+            let session_ms = member.session_ms;
             let version = new.generation as u64;
             group.members.insert(id, Member { client, session_ms, protocol, metadata: Bytes::new(), version });
             topic.assigned.iter().for_each(|partition| group.shares.entry(*partition).or_default().owner = Some(id));

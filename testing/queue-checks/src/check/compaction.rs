@@ -137,7 +137,8 @@ impl<'a> Log<'a> {
         let may_miss_tombstones = self.expires_tombstones && event.fact != Fact::CaughtUp { has_lagged: false };
         let end = if is_final { reader.next.max(self.acked_end) } else { reader.next };
         let mut expected = BTreeMap::new();
-        let (mut maybe_replaced, mut maybe_deleted) = (BTreeSet::new(), BTreeSet::new());
+        let mut maybe_replaced = BTreeSet::new();
+        let mut maybe_deleted = BTreeSet::new();
         for write in self.writes.values().filter(|write| write.sent_ns <= event.at_ns) {
             match write.offset {
                 Some(offset) if offset < end => {

@@ -34,7 +34,8 @@ fn routing(history: &History<'_>) -> Vec<Violation> {
 
 /// Counts only the time in which a lease was certainly valid.
 fn limits(history: &History<'_>) -> Vec<Violation> {
-    let (mut limits, mut nacked) = (HashMap::new(), HashMap::new());
+    let mut limits = HashMap::new();
+    let mut nacked = HashMap::new();
     for event in history.events {
         match event.fact {
             Fact::Limits { concurrency, key_concurrency } => {
@@ -44,7 +45,8 @@ fn limits(history: &History<'_>) -> Vec<Violation> {
             _ => {}
         }
     }
-    let (mut violations, mut running) = (Vec::new(), BTreeMap::<u32, Vec<(u64, Option<&str>)>>::new());
+    let mut violations = Vec::new();
+    let mut running = BTreeMap::<u32, Vec<(u64, Option<&str>)>>::new();
     for delivery in &history.deliveries {
         let partition = delivery.job_ref.0;
         let Some((job, (concurrency, key_concurrency))) = history.at(delivery.job_ref).zip(limits.get(&partition))
@@ -53,8 +55,8 @@ fn limits(history: &History<'_>) -> Vec<Violation> {
         };
         let ends = [job.done_ns, nacked.get(&(delivery.job_ref, delivery.attempt)).copied()];
         let end_ns = ends.into_iter().flatten().fold(delivery.asked_ns + LEASE_NS_MIN, u64::min);
-        let (key, running) =
-            (job.options.key.as_deref().or(job.options.limited_key.as_deref()), running.entry(partition).or_default());
+        let key = job.options.key.as_deref().or(job.options.limited_key.as_deref());
+        let running = running.entry(partition).or_default();
         running.push((end_ns, key));
         running.retain(|(end_ns, _)| *end_ns > delivery.at_ns);
         let key_count = running.iter().filter(|(_, other)| key.is_some() && *other == key).count();

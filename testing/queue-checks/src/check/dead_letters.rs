@@ -18,7 +18,8 @@ pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
             Violation::new("letter-twice", *letter, format!("the dead letter became the jobs at {jobs:?}"))
         })
         .collect();
-    let (mut tried, mut dropped) = (BTreeSet::new(), BTreeSet::new());
+    let mut tried = BTreeSet::new();
+    let mut dropped = BTreeSet::new();
     for event in history.events {
         let job_refs = |letters: &[u64]| letters.iter().map(|letter| (event.partition, *letter)).collect::<Vec<_>>();
         match &event.fact {
@@ -45,7 +46,8 @@ mod tests {
             events.push(at(5, 9, Fact::Handles { letters: vec![3], retry: true }));
             events.push(at(6, 9, Fact::Handled { letters: vec![3], retry: true }));
             for first in job_refs.iter().copied() {
-                let (job, replay) = (Some(100), String::new());
+                let job = Some(100);
+                let replay = String::new();
                 events.push(at(900, 1, Fact::Stands { offset: first, job, first, letter: Some(3) }));
                 let fact = Fact::Result { first, job, end: Outcome::Done, replay, topic_is_live: true };
                 events.push(Event { client: 1, ..at(901, 1, fact) });

@@ -30,8 +30,8 @@ pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
         let Some(id) = history.jobs.get(&job_ref).and_then(|job| job.options.id.as_ref()) else { continue };
         let runs =
             firsts.get(&(event.partition, id)).into_iter().flat_map(|first| history.runs((event.partition, *first)));
-        let (reported, latest) =
-            (known.unwrap_or(offset), runs.map(|(run, _)| run.1).filter(|run| *run <= offset).max());
+        let reported = known.unwrap_or(offset);
+        let latest = runs.map(|(run, _)| run.1).filter(|run| *run <= offset).max();
         if Some(reported) != latest {
             let what = format!("the producer got offset {reported} for job id {id:?}, expected {latest:?}");
             violations.push(Violation::new("id-twice", job_ref, what));

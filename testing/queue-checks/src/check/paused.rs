@@ -7,7 +7,9 @@ use crate::{Fact, history::History};
 
 /// Returns the intervals, in ns, during which the partition's queue was certainly paused.
 fn pauses(history: &History<'_>, partition: u32) -> Vec<(u64, u64)> {
-    let (mut out, mut since, mut open) = (Vec::new(), None, HashMap::new());
+    let mut out = Vec::new();
+    let mut since = None;
+    let mut open = HashMap::new();
     // An unacknowledged resume request may take effect at any later time.
     let mut is_uncertain = false;
     for event in history.events.iter().filter(|event| event.partition == partition) {

@@ -10,7 +10,8 @@ use crate::{Fact, history::History};
 pub(crate) const REPLAYED_VERSION: u32 = 2;
 
 pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
-    let (mut ranges, mut ended) = (BTreeMap::new(), BTreeSet::new());
+    let mut ranges = BTreeMap::new();
+    let mut ended = BTreeSet::new();
     for event in history.events {
         match &event.fact {
             Fact::Replays { replay, first, end } => {
@@ -84,7 +85,8 @@ mod tests {
     use crate::{Event, Fact, JobOptions, Outcome};
 
     fn replayed(first: u64, topic_is_live: bool) -> Event {
-        let (job, replay) = (Some(100 + first), "again@7".to_owned());
+        let job = Some(100 + first);
+        let replay = "again@7".to_owned();
         at(902, 1, Fact::Result { first, job, end: Outcome::Done, replay, topic_is_live })
     }
 

@@ -11,8 +11,10 @@ use crate::{Event, Fact, history::restore_window_ns};
 
 pub(super) fn surviving(events: &[Event]) -> Cow<'_, [Event]> {
     let Some(window_ns) = restore_window_ns(events) else { return events.into() };
-    let (mut before, mut after) = (HashMap::new(), HashMap::new());
-    let (mut lost_leases, mut logs) = (HashSet::new(), HashSet::new());
+    let mut before = HashMap::new();
+    let mut after = HashMap::new();
+    let mut lost_leases = HashSet::new();
+    let mut logs = HashSet::new();
     for event in events {
         if let Fact::Takes { offset, attempt, .. } = event.fact
             && window_ns.contains(&event.at_ns)

@@ -40,14 +40,18 @@ fn violation(rule: &'static str, what: String) -> Violation {
 
 /// Returns the pulses in the order of their starts.
 fn pulses(events: &[Event]) -> Vec<Pulse<'_>> {
-    let (mut pulses, mut asked) = (Vec::<Pulse<'_>>::new(), BTreeMap::new());
+    let mut pulses = Vec::<Pulse<'_>>::new();
+    let mut asked = BTreeMap::new();
     for Event { at_ns, client, fact, .. } in events {
-        let (at_ns, client) = (*at_ns, *client);
+        let at_ns = *at_ns;
+        let client = *client;
         match fact {
             Fact::Fires { job, lease, repeatable } => drop(asked.insert(client, (*job, lease, *repeatable, at_ns))),
             Fact::PulseStarts => {
                 let Some((job, lease, repeatable, asked_ns)) = asked.remove(&client) else { continue };
-                let (start_ns, end_ns, off_ns) = (at_ns, at_ns, u64::MAX);
+                let start_ns = at_ns;
+                let end_ns = at_ns;
+                let off_ns = u64::MAX;
                 pulses.push(Pulse { client, job, lease, repeatable, asked_ns, start_ns, end_ns, off_ns });
             }
             Fact::PulseEnds { microseconds, end } => {
@@ -90,7 +94,8 @@ fn lifted_ns(since_stop: &[Event]) -> u64 {
 }
 
 pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
-    let (events, pulses) = (history.events, pulses(history.events));
+    let events = history.events;
+    let pulses = pulses(history.events);
     [
         overlaps(&pulses),
         fired_twice(events, &pulses),
@@ -104,7 +109,8 @@ pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
 }
 
 fn overlaps(pulses: &[Pulse<'_>]) -> Vec<Violation> {
-    let (mut violations, mut latest) = (Vec::new(), None::<&Pulse<'_>>);
+    let mut violations = Vec::new();
+    let mut latest = None::<&Pulse<'_>>;
     for pulse in pulses {
         if let Some(other) = latest.filter(|other| pulse.overlaps(other.start_ns, other.end_ns)) {
             let what = format!("while client {} fired job {} until {} ns", other.client, other.job, other.end_ns);
@@ -147,9 +153,14 @@ fn unknown_effects(history: &History<'_>) -> Vec<Violation> {
 /// The budget only grows, so a pulse must fit the last one that was requested before it started.
 fn budget(events: &[Event]) -> Vec<Violation> {
     let exceeds = |used: Usage, limit: Usage| used.runs > limit.runs || used.microjoules > limit.microjoules;
-    let (mut violations, mut limit, mut limits_at_start) = (Vec::new(), None, BTreeMap::new());
-    let (mut used, mut used_at_close, mut is_read) = (Usage::default(), Usage::default(), false);
-    let (backup_ns, mut used_at_backup) = (restore_window_ns(events).unwrap_or_default().start, Usage::default());
+    let mut violations = Vec::new();
+    let mut limit = None;
+    let mut limits_at_start = BTreeMap::new();
+    let mut used = Usage::default();
+    let mut used_at_close = Usage::default();
+    let mut is_read = false;
+    let backup_ns = restore_window_ns(events).unwrap_or_default().start;
+    let mut used_at_backup = Usage::default();
     for Event { at_ns, client, fact, .. } in events {
         match *fact {
             Fact::Budgets { limit: requested } => limit = Some(requested),
@@ -184,7 +195,8 @@ fn stops(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (index, event) in events.iter().enumerate() {
         let Fact::Stopped { silent } = &event.fact else { continue };
-        let (since, until) = (event.at_ns, lifted_ns(&events[index..]));
+        let since = event.at_ns;
+        let until = lifted_ns(&events[index..]);
         let is_forbidden = |pulse: &&Pulse<'_>| {
             pulse.overlaps(since, until) && (pulse.asked_ns > since || silent.contains(&pulse.client))
         };
@@ -198,7 +210,8 @@ fn stops(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
 fn silence(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (index, report) in events.iter().enumerate().filter(|(_, event)| event.fact == Fact::ReportedSilent) {
-        let (since, until) = (report.at_ns, lifted_ns(&events[index..]));
+        let since = report.at_ns;
+        let until = lifted_ns(&events[index..]);
         let on = pulses.iter().filter(|pulse| pulse.start_ns.max(since) < pulse.off_ns.min(until));
         let what = format!("and its output was on after a stop had reported silence at {since} ns");
         violations.extend(on.map(|pulse| pulse.violates("silent-but-on", &what)));

@@ -20,7 +20,8 @@ pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let live: Vec<_> = history.deliveries.iter().filter(|delivery| delivery.replay.is_empty()).collect();
     let mut first_leases = BTreeMap::new();
     live.iter().for_each(|delivery| _ = first_leases.entry(delivery.job_ref).or_insert(*delivery));
-    let (mut violations, mut older_leased_ns) = (Vec::new(), BTreeMap::new());
+    let mut violations = Vec::new();
+    let mut older_leased_ns = BTreeMap::new();
     for (job_ref, lease) in first_leases {
         let Some(job) = history.at(job_ref) else { continue };
         let leased_ns = older_leased_ns.entry((job_ref.0, job.options.priority, &job.options.needs)).or_insert(0);

@@ -89,7 +89,8 @@ pub(super) async fn fill(shared: Arc<Shared>, random: &mut StdRng) {
 
 /// Runs all clients until the stop flag is set, and then reads every replica.
 pub(super) async fn run(shared: Arc<Shared>, mut random: StdRng) {
-    let (mut writers, mut readers) = (JoinSet::new(), JoinSet::new());
+    let mut writers = JoinSet::new();
+    let mut readers = JoinSet::new();
     for partition in 0..shared.setup.partitions {
         let clients = std::iter::from_fn(|| PartitionClient::new(&shared, partition, &mut random));
         for (index, client) in (0..2 + SUBMITTER_COUNT).zip(clients) {
@@ -144,7 +145,8 @@ impl PartitionClient {
     /// Updates low keys more often than high ones.
     async fn write(mut self) {
         while !self.shared.stop_flag.is_set() {
-            let (count, bound) = (self.random.random_range(1..=4), self.random.random_range(1..=UPDATED_KEY_COUNT));
+            let count = self.random.random_range(1..=4);
+            let bound = self.random.random_range(1..=UPDATED_KEY_COUNT);
             let keys: Vec<u64> = (0..count).map(|_| self.random.random_range(0..bound)).collect();
             self.publish(&keys).await;
             self.shared.pause(&mut self.random, 1..2 * self.shared.setup.pace.as_millis() as u64).await;

@@ -104,7 +104,8 @@ pub(super) async fn change_limits(shared: Arc<Shared>, mut random: StdRng) {
 pub(super) async fn read_firings(shared: &Shared) {
     let (Some(connection), client) = (shared.connect(), shared.new_client()) else { return };
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let (deadline, mut times_ms) = (Instant::now() + shared.setup.timeout, Vec::<u64>::new());
+    let deadline = Instant::now() + shared.setup.timeout;
+    let mut times_ms = Vec::<u64>::new();
     let is_current = |times_ms: &[u64]| times_ms.last().is_some_and(|last| last + 2 * FIRING_INTERVAL_MS > now_ms);
     while !is_current(&times_ms) && Instant::now() < deadline {
         let offset = times_ms.len() as u64;

@@ -68,7 +68,8 @@ impl Reader {
 
     fn take(&mut self, batch: &Batch) -> Result<(), DecodeError> {
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?;
-        let (base, next) = (batch.header.base_offset.0, self.next);
+        let base = batch.header.base_offset.0;
+        let next = self.next;
         arqon_proto::records::<DecodeError>(batch, |index, record| {
             // The first batch may start before the requested offset.
             if base + u64::from(index) < next {
@@ -102,7 +103,8 @@ pub(super) async fn close(shared: &Arc<Shared>) {
         .collect();
     let mut cancelled = BTreeSet::new();
     loop {
-        let (mut is_read, mut is_over) = (true, true);
+        let mut is_read = true;
+        let mut is_over = true;
         for readers in &mut all {
             for reader in readers.iter_mut() {
                 let read = timeout_at(deadline.at() + READ_TIMEOUT, reader.read(&connection)).await;
@@ -167,7 +169,8 @@ fn original_offset(found: &StoredRecord) -> u64 {
 /// Returns the original offsets of the jobs that have no result yet.
 fn waiting(jobs: &[StoredRecord], results: &[StoredRecord]) -> Vec<u64> {
     let answered: BTreeSet<u64> = results.iter().map(job_offset).collect();
-    let (mut ids, mut out) = (BTreeSet::new(), Vec::new());
+    let mut ids = BTreeSet::new();
+    let mut out = Vec::new();
     for found in jobs.iter().filter(|found| found.stamp.origin.is_none()) {
         let is_first = found.stamp.id.is_empty() || ids.insert(&found.stamp.id);
         if is_first && !answered.contains(&found.offset) {

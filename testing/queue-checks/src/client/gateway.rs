@@ -118,9 +118,11 @@ impl Process {
 
     /// A hook that sometimes fails or is slow. It does nothing once the process has died, which drops `random`.
     fn hook(&self, random: Weak<Mutex<StdRng>>) -> SilenceHook {
-        let (note, client) = (self.setup.note.clone(), self.client);
+        let note = self.setup.note.clone();
+        let client = self.client;
         SilenceHook::new(move || {
-            let (note, percentile) = (note.clone(), random.upgrade().map(|random| lock(&random).random_range(0..100)));
+            let note = note.clone();
+            let percentile = random.upgrade().map(|random| lock(&random).random_range(0..100));
             async move {
                 let Some(percentile) = percentile else { return std::future::pending().await };
                 if percentile < HOOK_FAILURE_PERCENT {
@@ -209,7 +211,8 @@ impl Process {
             _ => (length, PulseEnd::Completed),
         };
         self.note(Fact::PulseStarts);
-        let (start, mut buffered) = (Instant::now(), Duration::ZERO);
+        let start = Instant::now();
+        let mut buffered = Duration::ZERO;
         while start.elapsed() < length {
             let checked = start.elapsed();
             if pulse.interruption().is_some() {

@@ -10,7 +10,8 @@ use crate::{Event, Fact};
 
 /// Recovers what the clients of the lost cluster knew.
 pub(super) fn recall(shared: &mut Shared, earlier: &[Event]) {
-    let (mut leased, mut id_count) = (BTreeMap::new(), 0);
+    let mut leased = BTreeMap::new();
+    let mut id_count = 0;
     for Event { client, partition, fact, .. } in earlier {
         shared.next_client.fetch_max(client + 1, Relaxed);
         match fact {

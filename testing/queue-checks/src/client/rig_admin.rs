@@ -69,7 +69,8 @@ pub(super) async fn acknowledge(shared: Arc<Shared>, mut random: StdRng) {
 /// Raises the budget in steps so small that it often runs out, until submission stops.
 pub(super) async fn raise_budget(shared: Arc<Shared>, mut random: StdRng) {
     let Some(connection) = shared.connect() else { return };
-    let (client, mut limit) = (shared.new_client(), shared.first_budget);
+    let client = shared.new_client();
+    let mut limit = shared.first_budget;
     while !shared.stop_flag.is_set() {
         shared.pause(&mut random, 500..3_000).await;
         let Some(spent) = spent(&shared, &connection, None).await else { continue };

@@ -37,7 +37,9 @@ impl Faults {
         }
         let index = if joins { *self.random.pick(&spares) } else { self.machine(cluster) };
         let is_done = Arc::<AtomicBool>::default();
-        let (access, random, flag) = (cluster.access.clone(), self.random.fork(), is_done.clone());
+        let access = cluster.access.clone();
+        let random = self.random.fork();
+        let flag = is_done.clone();
         trace::event(&format!("node {} will {} the cluster", index + 1, if joins { "join" } else { "leave" }));
         if joins {
             cluster.members.insert(index);
@@ -64,7 +66,8 @@ impl Faults {
         let Some(change) = self.change.take_if(|change| change.is_done.load(Relaxed)) else {
             return self.change.is_none();
         };
-        let (index, what) = (change.index, if change.joins { "joined" } else { "left" });
+        let index = change.index;
+        let what = if change.joins { "joined" } else { "left" };
         trace::event(&format!("node {} has {what} the cluster", index + 1));
         if !change.joins {
             cluster.members.remove(&index);

@@ -25,7 +25,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
     let mut violations = Vec::new();
     for (topic_partition, records) in of(LOG_TOPIC) {
         for (offset, value) in records.iter().filter_map(|(offset, value)| Some((*offset, (*value)?))) {
-            let (wanted, count) = (usize::from(derives(offset)), counts.remove(&value).unwrap_or(0));
+            let wanted = usize::from(derives(offset));
+            let count = counts.remove(&value).unwrap_or(0);
             if count != wanted {
                 violations.push(format!(
                     "{}/{}@{offset}: {count} events were derived from value {value}, expected {wanted}",

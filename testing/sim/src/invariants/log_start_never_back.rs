@@ -6,7 +6,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
     let mut violations = Vec::new();
     for (topic_partition, trim_history) in &observations.trims {
         for pair in trim_history.starts.windows(2).filter(|pair| pair[1] < pair[0]) {
-            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            let topic = &topic_partition.topic;
+            let partition = topic_partition.partition;
             violations.push(format!("{topic}/{partition}: the log start moved back from {} to {}", pair[0], pair[1]));
         }
     }

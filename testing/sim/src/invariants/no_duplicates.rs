@@ -21,7 +21,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
     for (topic_partition, value, offset) in observed.chain(finals) {
         let before = *seen.entry((topic_partition, value)).or_insert(offset);
         if before != offset {
-            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            let topic = &topic_partition.topic;
+            let partition = topic_partition.partition;
             violations.push(format!("{topic}/{partition}: value {value} is stored at offsets {before} and {offset}"));
         }
     }

@@ -19,7 +19,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
     let mut violations = Vec::new();
     let mut sent: BTreeSet<(&TopicPartition, u64)> = BTreeSet::new();
     for event in &observations.history {
-        let (topic, partition) = (&event.topic_partition.topic, event.topic_partition.partition);
+        let topic = &event.topic_partition.topic;
+        let partition = event.topic_partition.partition;
         match &event.fact {
             Fact::Sent => drop(sent.insert((&event.topic_partition, event.value))),
             Fact::ReadGarbage(offset) => {
@@ -45,7 +46,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
         let sources: Vec<TopicPartition> = partitions.map(source).collect();
         for (offset, value) in records {
             if value.is_none_or(|value| !sources.iter().any(|source| sent.contains(&(source, value)))) {
-                let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+                let topic = &topic_partition.topic;
+                let partition = topic_partition.partition;
                 violations.push(format!("{topic}/{partition}@{offset}: {value:?} was never sent there"));
             }
         }

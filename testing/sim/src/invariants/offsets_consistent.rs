@@ -40,7 +40,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
     );
     for (topic_partition, node, records) in all {
         for pair in records.windows(2).filter(|pair| pair[1].0 != pair[0].0 + 1) {
-            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            let topic = &topic_partition.topic;
+            let partition = topic_partition.partition;
             violations.push(format!("{topic}/{partition} on node {node}: offset {} follows {}", pair[1].0, pair[0].0));
         }
     }

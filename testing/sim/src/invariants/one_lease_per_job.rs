@@ -78,8 +78,11 @@ fn redelivered(observations: &Observations, jobs: &BTreeMap<(&TopicPartition, u6
 }
 
 fn describe(event: &Event, lease: Lease, reason: &str) -> String {
-    let (topic, partition, client) = (&event.topic_partition.topic, event.topic_partition.partition, event.client);
-    let (Lease { offset, attempt }, at_ms) = (lease, event.at_ns / 1_000_000);
+    let topic = &event.topic_partition.topic;
+    let partition = event.topic_partition.partition;
+    let client = event.client;
+    let Lease { offset, attempt } = lease;
+    let at_ms = event.at_ns / 1_000_000;
     format!("{topic}/{partition}@{offset}: worker {client} got the job as attempt {attempt} at {at_ms} ms; {reason}")
 }
 
@@ -126,7 +129,8 @@ mod tests {
     #[test]
     fn detects_redelivery_after_a_confirmed_acknowledgement() {
         let taken = (10, 21, Fact::Leased(attempt(1), 50));
-        let (settling, settled) = ((20, 21, Fact::Settling(attempt(1))), (25, 21, Fact::Settled(attempt(1))));
+        let settling = (20, 21, Fact::Settling(attempt(1)));
+        let settled = (25, 21, Fact::Settled(attempt(1)));
         let again = (90, 22, Fact::Leased(attempt(2), 0));
         assert!(with(&[taken.clone(), settling.clone(), settled.clone()]).is_empty());
         assert!(
@@ -140,7 +144,8 @@ mod tests {
     #[test]
     fn a_delayed_earlier_attempt_is_not_a_redelivery() {
         let late = (90, 21, Fact::Leased(attempt(1), 0));
-        let (taken, settled) = ((20, 22, Fact::Leased(attempt(2), 60)), (30, 22, Fact::Settled(attempt(2))));
+        let taken = (20, 22, Fact::Leased(attempt(2), 60));
+        let settled = (30, 22, Fact::Settled(attempt(2)));
         assert!(with(&[taken, settled, late]).is_empty());
     }
 }

@@ -18,7 +18,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
     for ((client, topic_partition), offsets) in acked {
         let pairs = offsets.iter().zip(offsets.iter().skip(1));
         for ((first, at), (second, then)) in pairs.filter(|((_, at), (_, then))| then <= at) {
-            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            let topic = &topic_partition.topic;
+            let partition = topic_partition.partition;
             violations.push(format!(
                 "{topic}/{partition}: client {client} sent {first} before {second}, but they are stored \
                  at {at} and {then}"

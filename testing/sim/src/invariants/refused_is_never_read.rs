@@ -35,7 +35,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
     let mut violations = Vec::new();
     for (topic_partition, value, offset, who) in observed.chain(finals) {
         if let Some(reason) = rejected.get(&(topic_partition, value)) {
-            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            let topic = &topic_partition.topic;
+            let partition = topic_partition.partition;
             violations.push(format!(
                 "{topic}/{partition}@{offset}: {who} got value {value}, which was rejected with {reason:?}"
             ));

@@ -28,7 +28,8 @@ pub fn check(observations: &Observations) -> Vec<String> {
         let count = observations.replicas.keys().filter(|(other, _)| other == topic_partition).count();
         let needed = observations.node_count.min(REPLICA_COUNT);
         if count < needed {
-            let (topic, partition) = (&topic_partition.topic, topic_partition.partition);
+            let topic = &topic_partition.topic;
+            let partition = topic_partition.partition;
             violations.push(format!("{topic}/{partition}: {count} replicas could be read, expected {needed}"));
         }
     }

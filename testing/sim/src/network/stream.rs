@@ -136,7 +136,8 @@ impl Endpoint {
 
     /// Copies received bytes into `buffer` and returns their number.
     pub fn read_inbox(&mut self, buffer: &mut [u8], peeks: bool) -> usize {
-        let (mut copied, mut skip) = (0, self.read);
+        let mut copied = 0;
+        let mut skip = self.read;
         for part in &self.inbox {
             let count = (part.len() - skip).min(buffer.len() - copied);
             buffer[copied..copied + count].copy_from_slice(&part[skip..skip + count]);

@@ -40,7 +40,8 @@ impl Run {
         backups.stores.plan(&self.cluster.hosts(), end_ns);
         let written = self.topic_partitions.iter().filter(|topic_partition| is_written(topic_partition));
         for owner in (READER_CLIENT..).zip(written.cloned()) {
-            let (access, history) = (self.cluster.access.clone(), self.history.clone());
+            let access = self.cluster.access.clone();
+            let history = self.history.clone();
             self.world.spawn(self.clients, archive::reread(access, history, stop.clone(), owner, self.random.fork()));
         }
     }
@@ -56,7 +57,8 @@ impl Run {
     /// Checks that a new backup completes, and that the archive becomes healthy.
     pub(super) fn finish_archive(&mut self) {
         let Some(backups) = self.backups.clone() else { return };
-        let (access, count) = (self.cluster.access.clone(), Arc::new(AtomicU64::new(0)));
+        let access = self.cluster.access.clone();
+        let count = Arc::new(AtomicU64::new(0));
         let out = count.clone();
         let in_time = self.run_client(now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64, async move {
             backups.verify_next().await;
@@ -143,7 +145,8 @@ impl Run {
 
     /// Records every restored job as acknowledged, so that it must end with exactly one result.
     fn expect_results(&mut self) -> bool {
-        let (access, history) = (self.cluster.access.clone(), self.history.clone());
+        let access = self.cluster.access.clone();
+        let history = self.history.clone();
         let topic_partitions = self.topic_partitions.clone();
         let in_time = self.run_client(now_ns() + CONVERGE_TIMEOUT.as_nanos() as u64, async move {
             for jobs in topic_partitions.iter().filter(|topic_partition| topic_partition.topic == JOBS) {

@@ -52,7 +52,8 @@ pub async fn produce(
             history.record(client, &topic_partition, value, Fact::Sent);
             match producer.send(NewEvent::new(encode(value, size))).await {
                 Ok(delivery) => {
-                    let (history, topic_partition) = (history.clone(), topic_partition.clone());
+                    let history = history.clone();
+                    let topic_partition = topic_partition.clone();
                     tokio::spawn(async move {
                         let fact = match delivery.await {
                             Ok(receipt) => Fact::Acked(receipt.offset),

@@ -102,7 +102,9 @@ pub async fn churn(
     node_count: u64,
     mut random: Random,
 ) {
-    let (mut existing, mut free, mut number) = (Vec::new(), Vec::new(), 0);
+    let mut existing = Vec::new();
+    let mut free = Vec::new();
+    let mut number = 0;
     while !stop.is_set() {
         let index = random.range(0..8) as usize;
         let change = random.range(0..6);

@@ -39,7 +39,8 @@ pub async fn produce(
     mut random: Random,
 ) {
     let gap_ms = load.gap_ms(&mut random);
-    let (mut next, mut leader) = (1, None);
+    let mut next = 1;
+    let mut leader = None;
     while !stop.is_set() {
         let address = leader.take().unwrap_or_else(|| access.server(random.next()).to_owned());
         let Some(mut connection) = Connection::open(&address, access.token()).await else {
@@ -147,7 +148,8 @@ impl Connection {
         match timeout(TIMEOUT, self.exchange(Body::Produce(produce), batch)).await {
             Ok(Ok(Body::Produced(produced))) => (Fact::Acked(produced.base_offset), true),
             Ok(Ok(Body::Error(error))) => {
-                let (code, text) = (error.code(), format!("{:?}: {}", error.code(), error.message));
+                let code = error.code();
+                let text = format!("{:?}: {}", error.code(), error.message);
                 *leader = Some(error.leader_address).filter(|address| !address.is_empty());
                 let fact = if is_definite_rejection(code) { Fact::Rejected(text) } else { Fact::Unknown(text) };
                 (fact, code != ErrorCode::NotLeader)

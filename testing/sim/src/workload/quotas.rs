@@ -27,7 +27,8 @@ impl Quotas {
     /// still take effect.
     pub async fn administer(self, access: Access, end_ns: u64, mut random: Random) {
         loop {
-            let (index, is_tight) = (random.next() as usize, now_ns() < end_ns);
+            let index = random.next() as usize;
+            let is_tight = now_ns() < end_ns;
             let limits = match is_tight {
                 true => [[15, 50, 200], [2, 5, 12], [0, 20_000, AMPLE]].map(|limits| *random.pick(&limits)),
                 false => [AMPLE, LAST_RUNNING_COUNT, AMPLE],

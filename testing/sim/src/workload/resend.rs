@@ -90,7 +90,9 @@ pub async fn resend(
     let connections = [access.client(), access.client()];
     let mut id = [0; 16];
     random.fill(&mut id);
-    let (mut epoch, mut base_sequence, mut next) = (0, 0, 1);
+    let mut epoch = 0;
+    let mut base_sequence = 0;
+    let mut next = 1;
     let gap_ms = load.gap_ms(&mut random);
     while !stop.is_set() {
         let count = random.range(1..RECORD_COUNT_MAX + 1);

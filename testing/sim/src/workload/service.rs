@@ -51,7 +51,8 @@ pub async fn serve(
         random,
     };
     let has_twin = random.percent(TWIN_PERCENT);
-    let (first, second) = (service(client, random.fork()), service(client + TWIN_STEP, random.fork()));
+    let first = service(client, random.fork());
+    let second = service(client + TWIN_STEP, random.fork());
     if has_twin {
         tokio::join!(first.run(load), second.run(load));
     } else {

@@ -422,7 +422,8 @@ impl Partition {
         if !header.has_producer() {
             return Ok(());
         }
-        let (sequence, count) = (header.base_sequence, header.record_count);
+        let sequence = header.base_sequence;
+        let count = header.record_count;
         let known = self.producers.contains_key(&header.producer_id);
         if !known && sequence > 0 {
             return Err(error(ErrorCode::UnknownProducer, "producer is not known", "producer_id"));

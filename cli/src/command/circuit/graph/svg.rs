@@ -88,13 +88,16 @@ fn arrow(columns: &Columns, route: &[Cell], link: &Link) -> String {
 
 fn label(columns: &Columns, route: &[Cell], link: &Link) -> String {
     let [(x, y), (to_x, to_y)] = ends(columns, &route[..2]);
-    let (x, y) = ((x + to_x) / 2, (y + to_y) / 2);
+    let x = (x + to_x) / 2;
+    let y = (y + to_y) / 2;
     format!("<text class=\"label\" x=\"{x}\" y=\"{y}\">{}</text>\n", escaped(&link.label))
 }
 
 fn topic_box(columns: &Columns, cell: &Cell, topic: &str) -> String {
     let (left, width) = columns[cell.layer];
-    let (top, x, y) = (middle(cell) - BOX_HEIGHT / 2, left + width / 2, middle(cell));
+    let top = middle(cell) - BOX_HEIGHT / 2;
+    let x = left + width / 2;
+    let y = middle(cell);
     format!(
         "<rect x=\"{left}\" y=\"{top}\" width=\"{width}\" height=\"{BOX_HEIGHT}\" rx=\"5\"/>\
          <text x=\"{x}\" y=\"{y}\">{}</text>\n",

@@ -91,7 +91,8 @@ impl Authority {
     /// The period of `ttl` from `now`, which must end before the CA expires. It is shortened if that CA is about to be
     /// replaced.
     pub fn validity(&self, now: u64, ttl: Duration) -> Result<Validity, Failure> {
-        let (end, text) = (now.saturating_add(ttl.as_secs()), format_duration(ttl));
+        let end = now.saturating_add(ttl.as_secs());
+        let text = format_duration(ttl);
         if ttl < TTL_MIN {
             return Err(Failure::usage(format!("--ttl is {text}, the minimum is 1m; use a time such as 365d")));
         }

@@ -9,7 +9,9 @@ use crate::local_cluster::ports::{ADMIN_STEP, CONTROL_STEP, PEER_STEP, SHIELD_AD
 
 /// `node.toml` of `host`.
 pub fn node(inventory: &Inventory, host: &Host, has_kafka: bool) -> String {
-    let (node, cluster, data) = (host.node, &inventory.name, Value::from(host.data.as_str()));
+    let node = host.node;
+    let cluster = &inventory.name;
+    let data = Value::from(host.data.as_str());
     let [client, peer, control, admin] = [0, PEER_STEP, CONTROL_STEP, ADMIN_STEP].map(|step| host.listen_address(step));
     let bootstrap = if inventory.hosts.len() == 1 { "bootstrap = true  # remove before adding a node\n" } else { "" };
     let zone = host.zone.as_ref().map_or_else(String::new, |zone| format!("zone = \"{zone}\"\n"));

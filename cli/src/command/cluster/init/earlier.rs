@@ -203,7 +203,8 @@ fn is_kafka_public(table: &Table) -> bool {
 /// Reports the files of the host in `directory` that the copies at the top of `from` would overwrite.
 fn check_shared_files(from: &Path, directory: &Path) -> Result<(), Failure> {
     let difference = |directory: &Path, name: &str| {
-        let (own, shared) = (directory.join(name), from.join(name));
+        let own = directory.join(name);
+        let shared = from.join(name);
         let differs = fs::read(&own).ok()?.trim_ascii() != fs::read(&shared).ok()?.trim_ascii();
         differs.then(|| format!("{} differs from {}", own.display(), shared.display()))
     };
@@ -238,7 +239,8 @@ fn copy_files(table: &mut Table, from: &Path, to: &Path, tree: &mut Tree) -> Res
                 list.iter_mut().filter_map(Value::as_table_mut).try_for_each(|it| copy_files(it, from, to, tree))?;
             }
             Value::String(name) if key.ends_with("_file") => {
-                let (source, target) = (from.join(&*name), to.join(&*name));
+                let source = from.join(&*name);
+                let target = to.join(&*name);
                 if Path::new(name).components().any(|part| matches!(part, Component::RootDir | Component::ParentDir)) {
                     *name = source.display().to_string();
                 } else if !tree.contains(&target) {

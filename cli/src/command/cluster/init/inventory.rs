@@ -110,7 +110,8 @@ impl Host {
     }
 
     fn check_against(&self, other: &Self) -> Result<(), String> {
-        let (address, other_address) = (self.address(0), other.address(0));
+        let address = self.address(0);
+        let other_address = other.address(0);
         if self.node == other.node {
             return Err(format!("{address} and {other_address} are both node {}; give each its own id", self.node));
         }

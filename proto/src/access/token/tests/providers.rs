@@ -106,7 +106,8 @@ fn recorded_token_shapes_are_accepted_and_can_be_revoked() {
     let provider = Provider::new("https://id.example", "k");
     for mut shape in shapes {
         shape["settings"]["tenant"] = "acme".into();
-        let (name, (_, verifier)) = (&shape["provider"], verifier(&provider, shape["settings"].clone()));
+        let name = &shape["provider"];
+        let (_, verifier) = verifier(&provider, shape["settings"].clone());
         let token = provider.sign(shape["access_token"].clone());
         let session = verifier.verify(&token, NOW).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(shape["subject"] == session.subject && shape["id"] == session.id, "{name}: {session:?}");
@@ -116,7 +117,8 @@ fn recorded_token_shapes_are_accepted_and_can_be_revoked() {
         }
         for subject in shape["revoked_by"].as_array().unwrap().iter().chain([&shape["subject"]]) {
             let after_revoking = |before| {
-                let (tenant, subject) = ("acme".to_owned(), subject.as_str().unwrap().to_owned());
+                let tenant = "acme".to_owned();
+                let subject = subject.as_str().unwrap().to_owned();
                 let revocation = wire::Revocation { tenant, subject, before, until: NOW + 50, ..Default::default() };
                 verifier.learn(&[provider.issuer_keys()], &[revocation]).verify(&token, NOW).map(drop)
             };
@@ -139,7 +141,8 @@ fn rsa_keys_are_read_in_any_encoding_and_next_to_bad_keys() {
         rsa(base64url(&with_sign_byte), "AAEAAQ"),
         rsa(base64::engine::general_purpose::STANDARD.encode(&with_sign_byte), "AQAB"),
     ] {
-        let (short, even) = (rsa("AQAB".into(), "AQAB"), rsa(base64url(&[254; 256]), "AA"));
+        let short = rsa("AQAB".into(), "AQAB");
+        let even = rsa(base64url(&[254; 256]), "AA");
         let set = json!({"keys": [null, "key", {"kty": "RSA", "n": 7}, rsa("!".into(), "AQAB"), short, even, key]});
         let raw = set.to_string().into_bytes();
         // Older versions stored keys without normalizing them.
@@ -153,7 +156,8 @@ fn rsa_keys_are_read_in_any_encoding_and_next_to_bad_keys() {
 
 #[test]
 fn an_issuer_is_bound_to_its_keys() {
-    let (provider, other) = (Provider::new("https://a.example", "k"), Provider::new("https://b.example", "k"));
+    let provider = Provider::new("https://a.example", "k");
+    let other = Provider::new("https://b.example", "k");
     let (own, verifier) = verifier(&provider, json!({"tenant": "acme"}));
     assert!(verifier.verify(&provider.sign(json!({"sub": "ada"})), NOW).is_ok());
     let foreign = other.sign(json!({"sub": "ada", "iss": provider.url}));
@@ -247,7 +251,8 @@ fn key_set_without_a_signing_key_is_rejected() {
 
 #[test]
 fn a_revoked_token_is_refused_until_the_entry_ends() {
-    let (own, id) = (TokenKeyPair::generate().unwrap(), "7");
+    let own = TokenKeyPair::generate().unwrap();
+    let id = "7";
     let verifier = Verifier::from_keys(&[key(&own, None)], AUDIENCE_DEFAULT).unwrap();
     let revocation = |id: &str, subject: &str| wire::Revocation {
         tenant: "acme".into(),

@@ -216,7 +216,9 @@ pub const FAMILIES: &[Family] = &[
         field(entries.collect::<std::collections::BTreeMap<_, _>>())
     }),
     family("Label, score, time and UUID", &[Shift, Spread, Labels, Wrong], |run| {
-        let (label, score, time) = (run.label(3, 0.01), run.score(), run.time);
+        let label = run.label(3, 0.01);
+        let score = run.score();
+        let time = run.time;
         let id = format!("00000000-0000-4000-8000-{:012x}", run.noise.below(1 << 48));
         succeeded(&format!(r#"{{"label":"{label}","score":{score},"at":{time},"id":"{id}"}}"#))
     }),

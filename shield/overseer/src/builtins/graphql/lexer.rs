@@ -20,7 +20,9 @@ pub(super) struct Token {
 }
 
 pub(super) fn tokens(text: &str) -> Option<Vec<Token>> {
-    let (mut tokens, mut comments, mut rest) = (Vec::new(), Vec::new(), text);
+    let mut tokens = Vec::new();
+    let mut comments = Vec::new();
+    let mut rest = text;
     loop {
         rest = rest.trim_start_matches(['\t', ' ', ',', '\n', '\r', '\u{feff}']);
         let Some(first) = rest.chars().next() else {
@@ -87,7 +89,8 @@ fn number(text: &str) -> Option<(Kind, usize)> {
 
 /// Returns a string's value, and its length in the source including quotes.
 fn string(text: &str) -> Option<(String, usize)> {
-    let (mut out, mut characters) = (String::new(), text.char_indices().skip(1));
+    let mut out = String::new();
+    let mut characters = text.char_indices().skip(1);
     while let Some((at, character)) = characters.next() {
         match character {
             '"' => return Some((out, at + 1)),
@@ -139,7 +142,8 @@ fn unicode(text: &str) -> Option<(char, usize)> {
 
 /// Parses a `"""` block string and removes its common indentation.
 fn block(text: &str) -> Option<(String, usize)> {
-    let (mut out, mut rest) = (String::new(), &text[3..]);
+    let mut out = String::new();
+    let mut rest = &text[3..];
     loop {
         let quotes = rest.len() - rest.trim_start_matches('"').len();
         if quotes >= 3 {

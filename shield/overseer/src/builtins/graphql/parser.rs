@@ -8,7 +8,8 @@ const DEPTH_MAX: usize = 200;
 
 pub(super) fn query(text: &str) -> Option<Value> {
     let mut parser = Parser { tokens: tokens(text)?, at: 0, depth: 0 };
-    let (mut operations, mut fragments) = (Vec::new(), Vec::new());
+    let mut operations = Vec::new();
+    let mut fragments = Vec::new();
     while parser.peek().kind != Kind::End {
         let description = parser.description();
         match parser.peek().text.as_str() {
@@ -224,7 +225,8 @@ impl Parser {
         let comment = self.comment();
         if self.skip('.') {
             if self.peek().kind == Kind::Name && self.peek().text != "on" {
-                let (name, directives) = (self.name()?, self.directives(false)?);
+                let name = self.name()?;
+                let directives = self.directives(false)?;
                 return Some(object([("Name", name), ("Directives", directives), ("Comment", comment)]));
             }
             let condition = if self.peek().text == "on" {
@@ -242,7 +244,8 @@ impl Parser {
         }
         let alias = self.name()?;
         let name = if self.skip(':') { self.name()? } else { alias.clone() };
-        let (arguments, directives) = (self.arguments(false)?, self.directives(false)?);
+        let arguments = self.arguments(false)?;
+        let directives = self.directives(false)?;
         let selections = if self.peek().kind == Kind::Punctuator('{') { self.selection_set()? } else { Value::Null };
         Some(object([
             ("Alias", alias),
@@ -256,7 +259,8 @@ impl Parser {
 
     fn arguments(&mut self, is_constant: bool) -> Option<Value> {
         let argument = |parser: &mut Self| {
-            let (comment, name) = (parser.comment(), parser.name()?);
+            let comment = parser.comment();
+            let name = parser.name()?;
             parser.expect(':')?;
             Some(object([("Name", name), ("Value", parser.value(is_constant)?), ("Comment", comment)]))
         };
@@ -266,7 +270,8 @@ impl Parser {
     fn directives(&mut self, is_constant: bool) -> Option<Value> {
         let mut directives = Vec::new();
         while self.skip('@') {
-            let (name, arguments) = (self.name()?, self.arguments(is_constant)?);
+            let name = self.name()?;
+            let arguments = self.arguments(is_constant)?;
             directives.push(object([("Name", name), ("Arguments", arguments), ("Location", "".into())]));
         }
         Some(Value::Array(directives))
@@ -308,7 +313,8 @@ impl Parser {
     fn children(&mut self, is_object: bool, is_constant: bool) -> Option<Value> {
         let mut children = Vec::new();
         while !self.skip(if is_object { '}' } else { ']' }) {
-            let (mut comment, mut name) = (Value::Null, "".into());
+            let mut comment = Value::Null;
+            let mut name = "".into();
             if is_object {
                 (comment, name) = (self.comment(), self.name()?);
                 self.expect(':')?;
@@ -338,7 +344,8 @@ impl Parser {
     fn field(&mut self, is_input: bool) -> Option<Value> {
         let description = self.description();
         let before = if description.text.is_empty() { Value::Null } else { description.comment };
-        let (after, name) = (self.comment(), self.name()?);
+        let after = self.comment();
+        let name = self.name()?;
         let arguments = if is_input { Value::Null } else { self.argument_definitions()? };
         self.expect(':')?;
         let kind = self.kind()?;
@@ -433,7 +440,8 @@ impl Parser {
         self.word("schema")?;
         let directives = self.directives(true)?;
         let root = |parser: &mut Self| {
-            let (comment, operation) = (parser.comment(), parser.name()?);
+            let comment = parser.comment();
+            let operation = parser.name()?;
             let is_known = matches!(operation.text(), Some("query" | "mutation" | "subscription"));
             parser.expect(':').filter(|()| is_known)?;
             Some(object([("Operation", operation), ("Type", parser.name()?), ("Comment", comment)]))

@@ -13,7 +13,8 @@ const INTROSPECTION_DEPTH_MAX: usize = 3;
 
 /// `None` if the query is invalid or exceeds the work limit.
 pub(super) fn check(document: &Value, schema: &Schema) -> Option<()> {
-    let (operations, fragments) = (list(document, "Operations"), list(document, "Fragments"));
+    let operations = list(document, "Operations");
+    let fragments = list(document, "Fragments");
     let mut validator = Validator {
         schema,
         fragments: fragments.iter().rev().map(|fragment| (text(fragment, "Name"), fragment)).collect(),
@@ -131,7 +132,8 @@ impl<'a> Validator<'a> {
                 spreads(list(selection, "SelectionSet"), found);
             }
         }
-        let (mut reached, mut open) = (BTreeSet::new(), vec![name]);
+        let mut reached = BTreeSet::new();
+        let mut open = vec![name];
         while let Some(next) = open.pop() {
             let mut found = BTreeSet::new();
             if let Some(fragment) = self.fragments.get(next) {
@@ -172,7 +174,8 @@ impl<'a> Validator<'a> {
     /// Validates a value against the expected type, if there is one.
     fn value(&mut self, value: &'a Value, expected: Option<&Type>, has_default: bool, depth: usize) -> Option<()> {
         self.step()?;
-        let (kind, raw) = (kind_of(value), text(value, "Raw"));
+        let kind = kind_of(value);
+        let raw = text(value, "Raw");
         let definition = expected.and_then(|expected| self.schema.types.get(expected.inner()));
         if depth > DEPTH_MAX || (kind == kinds::OBJECT && !has_unique_fields(value)) {
             return None;
@@ -279,7 +282,8 @@ impl<'a> Validator<'a> {
     }
 
     fn field(&mut self, field: &'a Value, parent: Option<&'a Definition>, depth: usize) -> Option<()> {
-        let (name, selections) = (text(field, "Name"), list(field, "SelectionSet"));
+        let name = text(field, "Name");
+        let selections = list(field, "SelectionSet");
         let definition = parent.and_then(|parent| find(&parent.fields, name));
         let kind = self.field_type(name, parent);
         if let Some(definition) = definition {
@@ -438,7 +442,8 @@ fn numbers_fit(child: &Value) -> bool {
 }
 
 fn have_same_arguments(one: &Value, other: &Value) -> bool {
-    let (one, other) = (list(one, "Arguments"), list(other, "Arguments"));
+    let one = list(one, "Arguments");
+    let other = list(other, "Arguments");
     let is_same = |one: &Value, other: &Value| {
         let values = one.member("Value").zip(other.member("Value"));
         text(one, "Name") == text(other, "Name") && values.is_some_and(|(one, other)| are_same(one, other))
@@ -454,7 +459,8 @@ fn are_same(one: &Value, other: &Value) -> bool {
         }
         children
     };
-    let (inner, others) = (children(one), children(other));
+    let inner = children(one);
+    let others = children(other);
     let is_same = |(one, other): (&&Value, &&Value)| {
         let values = one.member("Value").zip(other.member("Value"));
         text(one, "Name") == text(other, "Name") && values.is_some_and(|(one, other)| are_same(one, other))

@@ -178,7 +178,8 @@ impl Schema {
     }
 
     fn check_definition(&self, definition: &Definition) -> Option<()> {
-        let (kind, is_input) = (definition.kind.as_str(), definition.kind == "INPUT_OBJECT");
+        let kind = definition.kind.as_str();
+        let is_input = definition.kind == "INPUT_OBJECT";
         for field in &definition.fields {
             let named = self.types.get(field.kind.inner())?;
             let is_valid = !is_reserved(&field.name)

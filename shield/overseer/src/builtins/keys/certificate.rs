@@ -165,7 +165,8 @@ fn text(element: &Any<'_>) -> Option<String> {
 
 fn name(name: &X509Name<'_>) -> Option<Value> {
     // `x509-parser` stops at a malformed attribute without an error, which would cut the name short.
-    let (mut sets, mut attribute_count) = (Der(name.as_raw()).sequence()?, 0);
+    let mut sets = Der(name.as_raw()).sequence()?;
+    let mut attribute_count = 0;
     while let Some(set) = sets.next() {
         attribute_count += set.children()?.sequences()?.len();
     }
@@ -178,7 +179,8 @@ fn name(name: &X509Name<'_>) -> Option<Value> {
     members.extend([("Names", Value::Null), ("ExtraNames", Value::Null)]);
     members.extend([("CommonName", "".into()), ("SerialNumber", "".into())]);
     for attribute in name.iter_attributes() {
-        let (id, value) = (arcs(attribute.attr_type().as_bytes())?, Value::from(text(attribute.attr_value())?));
+        let id = arcs(attribute.attr_type().as_bytes())?;
+        let value = Value::from(text(attribute.attr_value())?);
         push(&mut members, "Names", object([("Type", oid_value(&id)), ("Value", value.clone())]));
         match id.as_slice() {
             [2, 5, 4, 3] => drop(members.insert("CommonName", value)),
@@ -215,7 +217,8 @@ fn decode_chain(text: &str) -> Option<Vec<u8>> {
 
 pub(crate) fn parse_certificates(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    let (bytes, mut certificates) = (decode_chain(text)?, Vec::new());
+    let bytes = decode_chain(text)?;
+    let mut certificates = Vec::new();
     let mut rest = bytes.as_slice();
     while !rest.is_empty() {
         let (next, certificate) = X509Certificate::from_der(rest).ok()?;

@@ -14,7 +14,8 @@ use super::members::{Members, base64, oid_text, oid_value, push};
 /// Adds the fields of each extension to `members`. `None` if one is malformed.
 pub(super) fn add(members: &mut Members, extensions: &[X509Extension<'_>]) -> Option<()> {
     for extension in extensions {
-        let (id, critical) = (arcs(extension.oid.as_bytes())?, extension.critical);
+        let id = arcs(extension.oid.as_bytes())?;
+        let critical = extension.critical;
         let value = [("Id", oid_value(&id)), ("Critical", critical.into()), ("Value", base64(extension.value))];
         push(members, "Extensions", object(value));
         let is_known = match id.as_slice() {

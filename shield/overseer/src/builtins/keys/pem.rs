@@ -7,7 +7,8 @@ pub(super) const BEGIN: &[u8] = b"-----BEGIN ";
 /// Each block, with the text after it. Unlike `pem::parse_many`, this skips malformed blocks, and allows blank lines
 /// inside a block.
 pub(super) fn blocks(text: &[u8]) -> impl Iterator<Item = (Pem, &[u8])> {
-    let (mut lines, mut end) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut end = 0;
     text.split_inclusive(|byte| *byte == b'\n').filter_map(move |line| {
         end += line.len();
         let is_header = lines.len() == 1 && line.contains(&b':');

@@ -51,14 +51,17 @@ impl PrivateKey {
         let mut next = || numbers.unsigned();
         // Skip the version.
         next()?;
-        let (modulus, exponent, secret) = (next()?, next()?, next()?);
+        let modulus = next()?;
+        let exponent = next()?;
+        let secret = next()?;
         RsaComponents::new(modulus, exponent, secret, [next()?, next()?]).map(|key| PrivateKey::Rsa(Box::new(key)))
     }
 
     fn from_sec1(bytes: &[u8], curve: Option<Curve>) -> Option<PrivateKey> {
         let key = EcPrivateKey::try_from(bytes).ok()?;
         let named = || Curve::from_id(&key.parameters?.named_curve()?.arcs().map(u64::from).collect::<Vec<_>>());
-        let (curve, secret) = (curve.or_else(named)?, key.private_key.to_vec());
+        let curve = curve.or_else(named)?;
+        let secret = key.private_key.to_vec();
         match PublicKey::from_point(curve, key.public_key?)? {
             PublicKey::Ec { point, .. } => Some(PrivateKey::Ec { curve, point, secret }),
             _ => None,
@@ -183,7 +186,8 @@ impl PrivateKey {
                 object([("kty", "EC".into()), ("crv", name), ("x", text(x)), ("y", text(y)), ("d", text(secret))])
             }
             PrivateKey::Ed25519 { seed, public } => {
-                let (x, d) = (text(public), text(seed));
+                let x = text(public);
+                let d = text(seed);
                 object([("kty", "OKP".into()), ("crv", "Ed25519".into()), ("x", x), ("d", d)])
             }
             PrivateKey::Secret(secret) => object([("kty", "oct".into()), ("k", text(secret))]),
@@ -256,7 +260,8 @@ pub(crate) fn parse_key_pair(operands: &[Value]) -> Option<Value> {
     let decoded = |text: &str| {
         if text.as_bytes().starts_with(BEGIN) { Some(text.as_bytes().to_vec()) } else { decode_base64(text) }
     };
-    let (certificates, key) = (decoded(certificates)?, decoded(key)?);
+    let certificates = decoded(certificates)?;
+    let key = decoded(key)?;
     let chain = if certificates.starts_with(BEGIN) {
         let blocks = pem::blocks(&certificates).filter(|(block, _)| block.tag() == "CERTIFICATE");
         blocks.map(|(block, _)| block.into_contents()).collect()

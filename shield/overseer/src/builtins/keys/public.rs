@@ -206,10 +206,12 @@ pub(crate) fn verifying_keys(text: &str) -> Option<Vec<VerifyingKey>> {
     for key in keys {
         let text_of = |name: &str| key.member(name).map(|value| value.text().map(ToOwned::to_owned));
         let algorithm = text_of("alg").unwrap_or(Some(String::new()))?;
-        let (is_private, id) = (key.member("d").is_some(), text_of("kid").unwrap_or(Some(String::new()))?);
+        let is_private = key.member("d").is_some();
+        let id = text_of("kid").unwrap_or(Some(String::new()))?;
         let key = from_jwk(key)?;
         if algorithm.is_empty() || is_algorithm(&algorithm) {
-            let (algorithm, id) = (Some(algorithm), Some(id));
+            let algorithm = Some(algorithm);
+            let id = Some(id);
             let named = |name: &String| !name.is_empty();
             found.push(VerifyingKey { key, algorithm: algorithm.filter(named), id: id.filter(named), is_private });
         }

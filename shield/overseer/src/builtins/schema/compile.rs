@@ -95,7 +95,8 @@ impl Schema {
         };
         let documents = Documents::new(document).map_err(CompileError::Invalid)?;
         let root = documents.root().clone();
-        let (references, compiled) = (HashMap::new(), HashMap::new());
+        let references = HashMap::new();
+        let compiled = HashMap::new();
         let mut compiler = Compiler { nodes: Vec::new(), documents, references, compiled, draft, cost: 0 };
         compiler.node(&root, 0)?;
         Ok(Schema { nodes: compiler.nodes })
@@ -227,7 +228,8 @@ impl Rules {
             members.retain(|name, _| !numbers::KEYWORDS.contains(&name.as_str()));
         }
         // Patterns are in Go's syntax, and the crate gets their translation.
-        let (mut pattern, mut name_patterns) = (None, Vec::new());
+        let mut pattern = None;
+        let mut name_patterns = Vec::new();
         if let Some(serde_json::Value::String(text)) = schema.get_mut("pattern") {
             let Some(compiled) = Pattern::compile(text) else { return invalid("pattern must be a valid regex") };
             *text = compiled.translation().to_owned();

@@ -60,7 +60,8 @@ fn check_types(names: &[Value]) -> Result<(), String> {
             return Err("Invalid type. Expected: type, given: string/Array Of Strings".to_owned());
         };
         if !TYPES.contains(&name) {
-            let (reason, known) = ("has a primitive type that is NOT VALID", TYPES.join(" "));
+            let reason = "has a primitive type that is NOT VALID";
+            let known = TYPES.join(" ");
             return Err(format!("{reason} -- given: /{name}/ Expected valid values are:[{known}]"));
         }
         if names[..index].contains(value) {

@@ -17,7 +17,8 @@ pub(super) struct ExactNumbers(HashMap<*const Json, Number>);
 impl ExactNumbers {
     /// `rounded` is the conversion of `document`, and must not move while the result is in use.
     pub(super) fn new(document: &Value, rounded: &Json) -> Self {
-        let (mut numbers, mut pending) = (HashMap::new(), vec![(document, rounded)]);
+        let mut numbers = HashMap::new();
+        let mut pending = vec![(document, rounded)];
         while let Some(pair) = pending.pop() {
             match pair {
                 (Value::Number(number @ Number::Text(_)), copy) => {
@@ -68,6 +69,7 @@ pub(super) fn violated(keywords: &Value, number: &Number) -> Option<Vec<&'static
 
 fn is_multiple(number: &Number, divisor: &Number) -> Option<bool> {
     let ratio = |number: &Number| Decimal::parse(&number.to_string()).map(|decimal| decimal.ratio());
-    let ((numerator, denominator), (divisor, unit)) = (ratio(number)?, ratio(divisor)?);
+    let (numerator, denominator) = ratio(number)?;
+    let (divisor, unit) = ratio(divisor)?;
     Some(numerator * unit % (denominator * divisor) == BigUint::ZERO)
 }

@@ -124,7 +124,8 @@ impl Documents {
 
 /// Decodes percent escapes such as `%20`.
 fn percent_decode(text: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = text.as_bytes();
     while let Some((first, tail)) = rest.split_first() {
         let byte = tail.get(..2).filter(|_| *first == b'%').and_then(super::super::encoding::unhex);
         rest = if byte.is_some() { &tail[2..] } else { tail };

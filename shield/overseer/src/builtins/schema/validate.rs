@@ -61,7 +61,8 @@ impl Run {
 
     /// Charges for applying a node to `value`, and calls `visit` one level deeper.
     pub(super) fn enter<T>(&self, id: NodeId, value: &Json, visit: impl FnOnce(&Node) -> Option<T>) -> Option<T> {
-        let (node, depth) = (self.node(id), self.depth.get());
+        let node = self.node(id);
+        let depth = self.depth.get();
         self.charge(if depth > DEPTH_MAX { usize::MAX } else { STEP_COST })?;
         if let Node::Rules(rules) = node {
             self.charge(cost(rules, value).unwrap_or(usize::MAX))?;

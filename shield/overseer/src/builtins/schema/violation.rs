@@ -121,7 +121,8 @@ impl Report<'_> {
         let keyword = MESSAGES[row].0;
         match error.kind() {
             Kind::Custom { message, .. } => {
-                let (id, name) = (message.parse().ok()?, member_name(error));
+                let id = message.parse().ok()?;
+                let name = member_name(error);
                 if failed_keyword(error)? == "additionalProperties" && matches!(self.run.node(id), Node::Boolean(false))
                 {
                     return self.add(row, &name?);
@@ -141,7 +142,8 @@ impl Report<'_> {
             }
             Kind::Contains => {
                 self.add(row, "")?;
-                let (schema, items) = (rules.keywords.member(keyword)?, value.as_array()?.iter().enumerate());
+                let schema = rules.keywords.member(keyword)?;
+                let items = value.as_array()?.iter().enumerate();
                 let path = self.path;
                 self.add_closest(items.map(|(index, item)| (schema, item, format!("{path}.{index}"))))?;
             }

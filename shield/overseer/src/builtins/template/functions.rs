@@ -75,7 +75,8 @@ fn format_operand(item: &Item) -> String {
 
 /// Go's `fmt.Sprint`: adds a space between two operands if neither is a string.
 fn print(arguments: &[Item]) -> String {
-    let (mut out, mut after_text) = (String::new(), true);
+    let mut out = String::new();
+    let mut after_text = true;
     for argument in arguments {
         let is_text = matches!(argument, Item::Text(_) | Item::Number(_));
         if !is_text && !after_text {

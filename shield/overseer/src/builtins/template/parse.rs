@@ -75,7 +75,9 @@ pub(super) fn parse(text: &str) -> Option<Template> {
 }
 
 fn pieces(text: &str) -> Option<Vec<Piece>> {
-    let (mut pieces, mut rest, mut trims) = (Vec::new(), text, false);
+    let mut pieces = Vec::new();
+    let mut rest = text;
+    let mut trims = false;
     loop {
         let (before, after) = rest.split_once("{{").map_or((rest, None), |(before, after)| (before, Some(after)));
         let is_space = |it: char| matches!(it, ' ' | '\t' | '\r' | '\n');
@@ -159,7 +161,8 @@ impl Lexer<'_> {
     }
 
     fn quoted(&mut self, mark: char) -> Option<Token> {
-        let (mut text, mut characters) = (String::new(), self.0[1..].char_indices());
+        let mut text = String::new();
+        let mut characters = self.0[1..].char_indices();
         while let Some((at, character)) = characters.next() {
             match character {
                 '\n' => return None,
@@ -341,7 +344,8 @@ fn pipeline(tokens: &mut Tokens, depth: usize) -> Option<Pipeline> {
     if depth > DEPTH_MAX {
         return None;
     }
-    let (mut variables, mut declares) = (Vec::new(), false);
+    let mut variables = Vec::new();
+    let mut declares = false;
     let mut ahead = tokens.clone();
     while let Some((Token::Variable(name), _)) = ahead.next() {
         variables.push(name);

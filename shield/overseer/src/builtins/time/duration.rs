@@ -31,7 +31,8 @@ pub(super) fn parse(text: &str) -> Option<i64> {
         return Some(0);
     }
     let is_long = text.contains(['d', 'w', 'y']);
-    let (mut rest, mut sum) = (digits, 0u64);
+    let mut rest = digits;
+    let mut sum = 0u64;
     while !rest.is_empty() || digits.is_empty() {
         let (amount, after) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit() && it != '.')?);
         let end = after.find(|it: char| it.is_ascii_digit() || it == '.').unwrap_or(after.len());
@@ -58,7 +59,8 @@ fn count(amount: &str, unit: &str) -> Option<u64> {
         return None;
     }
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let (mut scale, mut digits) = (1.0, 0u64);
+    let mut scale = 1.0;
+    let mut digits = 0u64;
     for digit in fraction.bytes().map(|byte| u64::from(byte - b'0')) {
         if digits > i64::MAX as u64 / 10 || digits * 10 + digit > 1 << 63 {
             break;

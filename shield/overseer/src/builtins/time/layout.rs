@@ -85,7 +85,8 @@ fn next(layout: &str) -> Option<(&str, &str, &str)> {
 
 pub(super) fn format(moment: &Moment, layout: &str) -> String {
     let civil = moment.civil();
-    let (mut out, mut rest) = (String::new(), layout);
+    let mut out = String::new();
+    let mut rest = layout;
     while let Some((before, element, after)) = next(rest) {
         out.push_str(before);
         write(&mut out, element, &civil).expect("writing to a String cannot fail");
@@ -96,7 +97,9 @@ pub(super) fn format(moment: &Moment, layout: &str) -> String {
 }
 
 fn write(out: &mut String, element: &str, civil: &Civil) -> std::fmt::Result {
-    let (hour, minute, second) = (civil.hour(), civil.minute(), civil.second());
+    let hour = civil.hour();
+    let minute = civil.minute();
+    let second = civil.second();
     let hour_12 = (hour + 11) % 12 + 1;
     let month = MONTHS[(civil.month - 1) as usize];
     match element {
@@ -131,7 +134,8 @@ fn write(out: &mut String, element: &str, civil: &Civil) -> std::fmt::Result {
         }
         _ if element.starts_with('Z') && civil.offset == 0 => out.write_str("Z"),
         _ => {
-            let (amount, colon) = (civil.offset.abs(), if element.contains(':') { ":" } else { "" });
+            let amount = civil.offset.abs();
+            let colon = if element.contains(':') { ":" } else { "" };
             let sign = if civil.offset <= -60 { '-' } else { '+' };
             write!(out, "{sign}{:02}", amount / 3600)?;
             if element.len() > 3 {
@@ -168,7 +172,9 @@ pub(crate) fn matches(layout: &str, text: &str) -> bool {
 }
 
 fn read(layout: &str, text: &str) -> Option<Civil> {
-    let (mut parsed, mut layout, mut text) = (Parsed::default(), layout, text);
+    let mut parsed = Parsed::default();
+    let mut layout = layout;
+    let mut text = text;
     while let Some((before, element, after)) = next(layout) {
         text = skip(text, before)?;
         text = parsed.read(element, after, text)?;
@@ -288,7 +294,9 @@ impl Parsed {
             '-' => -1,
             _ => return None,
         };
-        let (mut amount, mut rest, mut unit) = (0, &text[1..], 3600);
+        let mut amount = 0;
+        let mut rest = &text[1..];
+        let mut unit = 3600;
         for (index, _) in element[1..].chars().filter(|it| *it != ':').enumerate().step_by(2) {
             rest = if index > 0 && element.contains(':') { rest.strip_prefix(':')? } else { rest };
             let (value, after) = number(rest, 2, true)?;
@@ -336,7 +344,8 @@ impl Parsed {
         }
         let (month, day) = match self.day_of_year {
             Some(day) => {
-                let (mut month, mut rest) = (1, day);
+                let mut month = 1;
+                let mut rest = day;
                 while month < 12 && rest > days_in_month(self.year, month) {
                     rest -= days_in_month(self.year, month);
                     month += 1;

@@ -91,7 +91,8 @@ impl Civil {
 }
 
 fn julian_day(year: i64, month: i64, day: i64) -> Option<i64> {
-    let (year, month) = (year + (month - 1).div_euclid(12), (month - 1).rem_euclid(12) + 1);
+    let year = year + (month - 1).div_euclid(12);
+    let month = (month - 1).rem_euclid(12) + 1;
     let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
     let first = Date::from_calendar_date(i32::try_from(year).ok()?, month, 1).ok()?;
     Some(i64::from(first.to_julian_day()) + day - 1)

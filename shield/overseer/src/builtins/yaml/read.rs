@@ -21,7 +21,8 @@ pub(super) fn read(text: &str) -> Option<Value> {
         block_nesting_limit: DEPTH_MAX,
     };
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let (mut events, mut flow_depth) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut flow_depth = 0;
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.ok()?;
         flow_depth += match &event {
@@ -101,7 +102,8 @@ impl<'a, I: Iterator<Item = Event<'a>>> Reader<I> {
     }
 
     fn mapping(&mut self, depth: usize) -> Option<Value> {
-        let (mut members, mut merged) = (BTreeMap::new(), Vec::new());
+        let mut members = BTreeMap::new();
+        let mut merged = Vec::new();
         while let Some(event) = self.events.next().filter(|event| !matches!(event, Event::MappingEnd { .. })) {
             let key = self.node(event, depth + 1)?;
             let event = self.events.next()?;

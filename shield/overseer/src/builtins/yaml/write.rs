@@ -131,7 +131,8 @@ impl Style {
         let special = text.chars().any(|it| it != '\t' && !is_printable(it));
         let characters: Vec<char> = text.chars().collect();
         let is_indicator = |(at, character): (usize, &char)| {
-            let (before, after) = (at.checked_sub(1).map(|at| characters[at]), characters.get(at + 1).copied());
+            let before = at.checked_sub(1).map(|at| characters[at]);
+            let after = characters.get(at + 1).copied();
             match character {
                 '#' => is_blank(before),
                 ':' => is_blank(after),
@@ -249,11 +250,13 @@ fn quoted(text: &str) -> String {
 
 /// Natural key order: digit runs compare numerically, and letters sort after other characters.
 fn compare(left: &str, right: &str) -> Ordering {
-    let (left, right): (Vec<char>, Vec<char>) = (left.chars().collect(), right.chars().collect());
+    let left: Vec<char> = left.chars().collect();
+    let right: Vec<char> = right.chars().collect();
     let Some(at) = left.iter().zip(&right).position(|(one, other)| one != other) else {
         return left.len().cmp(&right.len());
     };
-    let (one, other) = (left[at], right[at]);
+    let one = left[at];
+    let other = right[at];
     let after_digit = at > 0 && left[at - 1].is_numeric();
     match (one.is_alphabetic(), other.is_alphabetic()) {
         (true, true) => return one.cmp(&other),

@@ -85,7 +85,8 @@ impl Coordinator {
 
     pub(super) async fn run(mut self, leading: &Leading, mut requests: mpsc::Receiver<Request>) -> ProposeError {
         let mut in_flight = None;
-        let (mut tick_at, mut cleanup_at) = (None, Instant::now() + CLEANUP_INTERVAL);
+        let mut tick_at = None;
+        let mut cleanup_at = Instant::now() + CLEANUP_INTERVAL;
         loop {
             if in_flight.is_none() && self.outbox.len() > 0 {
                 let record = wire::ControlRecord { kafka_groups: self.take_changes(), ..Default::default() };
@@ -140,7 +141,8 @@ impl Coordinator {
     pub(super) fn with_group<T>(&mut self, caller: &GroupCaller, act: impl FnOnce(&mut Group, &mut Outbox) -> T) -> T {
         let group = self.groups.entry(caller.name()).or_insert_with(|| {
             // The stored members may be ones whose removal is in flight.
-            let ((tenant, name), shared) = (caller.name(), self.replica.machine.lock());
+            let (tenant, name) = caller.name();
+            let shared = self.replica.machine.lock();
             let stored = shared.state.consumers().kafka_group(&tenant, &name);
             let generation = stored.map_or(0, |group| group.generation);
             let topics = caller.owner_topics(shared.state.consumers());
@@ -201,7 +203,8 @@ impl Coordinator {
 
     pub(super) fn view(&self, tenant: &str, name: Option<&str>) -> BTreeMap<String, GroupView> {
         let is_wanted = |of: &str, group: &str| name.is_none_or(|name| name == group) && of == tenant;
-        let (shared, mut views) = (self.replica.machine.lock(), BTreeMap::<_, GroupView>::new());
+        let shared = self.replica.machine.lock();
+        let mut views = BTreeMap::<_, GroupView>::new();
         let all = shared.state.consumers();
         for stored in all.kafka_groups().filter(|group| is_wanted(&group.tenant, &group.name)) {
             let live = self.groups.get(&(stored.tenant.clone(), stored.name.clone())).filter(|group| group.size() > 0);

@@ -44,7 +44,8 @@ impl Outbox {
 
     /// The changes for the next entry.
     pub(super) fn take_changes(&mut self) -> Vec<wire::KafkaGroupChange> {
-        let (mut size, mut changes) = (0, Vec::new());
+        let mut size = 0;
+        let mut changes = Vec::new();
         while size < ENTRY_SIZE_MAX
             && let Some(change) = self.unproposed.pop_front()
         {

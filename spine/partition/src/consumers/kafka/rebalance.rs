@@ -303,7 +303,8 @@ impl Group {
             self.members.push(Member { join: Some(reply), ..Member::new(new, now) });
             return self.admit(caller, now, out);
         };
-        let (leader, member) = (self.members[0].stored.id.clone(), &mut self.members[index]);
+        let leader = self.members[0].stored.id.clone();
+        let member = &mut self.members[index];
         let has_restarted = member.stored.id != new.id;
         member.fail_requests(if has_restarted { Code::FencedInstanceId } else { Code::RebalanceInProgress }, out);
         member.heard_at = now;
@@ -324,7 +325,8 @@ impl Group {
             return self.admit(caller, now, out);
         }
         if has_restarted {
-            let (protocols, topics) = (member.stored.protocols.clone(), member.stored.topics.clone());
+            let protocols = member.stored.protocols.clone();
+            let topics = member.stored.topics.clone();
             member.stored =
                 wire::KafkaMember { protocols, topics, assignment: member.stored.assignment.clone(), ..new };
             self.store(out);
@@ -422,8 +424,8 @@ impl Group {
         }
         for member in self.members.iter_mut().filter(|_| self.phase == Phase::Stable) {
             let Some(reply) = member.sync.take() else { continue };
-            let (protocol_type, protocol) =
-                (Some(self.stored.protocol_type.clone()), Some(self.stored.protocol.clone()));
+            let protocol_type = Some(self.stored.protocol_type.clone());
+            let protocol = Some(self.stored.protocol.clone());
             let assignment = member.stored.assignment.clone();
             out.respond(reply, Ok(SyncGroupResponse { protocol_type, protocol, assignment, ..Default::default() }));
         }
@@ -442,7 +444,8 @@ impl Group {
         self.issued.retain(|_, deadline| *deadline > now);
         self.phase_since += pause;
         let timeout = millis(self.members.iter().map(|member| member.stored.rebalance_ms).max().unwrap_or(0));
-        let (phase, count) = (self.phase, self.members.len());
+        let phase = self.phase;
+        let count = self.members.len();
         let is_late = phase != Phase::Stable && self.phase_since + timeout <= now;
         self.members.retain_mut(|member| {
             member.heard_at = if member.is_waiting() { now } else { member.heard_at + pause };

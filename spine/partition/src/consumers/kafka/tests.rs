@@ -99,10 +99,12 @@ fn a_generation_is_announced_only_once_it_is_stored() {
     assert_eq!(it.group.check_commit(&caller("a", 1), it.now), Ok(()));
     let first = it.join(&caller("a", -1), "", "t");
     assert!(second.try_recv().is_err());
-    let (first, second) = (it.take(first).unwrap(), it.take(second).unwrap());
+    let first = it.take(first).unwrap();
+    let second = it.take(second).unwrap();
     assert_eq!((first.generation, first.members.len(), second.members.len(), &*second.leader), (2, 2, 0, "a"));
     assert_eq!(it.group.check_commit(&caller("a", 1), it.now), Err(Code::IllegalGeneration));
-    let (second, _first) = (it.sync(&caller("b", 2)), it.sync(&caller("a", 2)));
+    let second = it.sync(&caller("b", 2));
+    let _first = it.sync(&caller("a", 2));
     assert_eq!(it.take(second).unwrap().assignment, "b");
 }
 

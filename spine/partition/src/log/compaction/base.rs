@@ -48,8 +48,8 @@ impl PartWriter {
     /// Completes the open part, and returns how many parts there have been.
     pub(super) fn flush(&mut self) -> u64 {
         if !self.plain.is_empty() {
-            let (mut packed, mut data) =
-                (Batch::internal(BatchKind::Control, self.plain.split().freeze()), BytesMut::new());
+            let mut packed = Batch::internal(BatchKind::Control, self.plain.split().freeze());
+            let mut data = BytesMut::new();
             packed.compress(self.compression);
             packed.encode_into(&mut data);
             let next = BasePart { number: self.open.number + 1, ..Default::default() };
@@ -81,7 +81,8 @@ impl Replica {
         offset: u64,
         size_max: usize,
     ) -> Result<Vec<Batch>, Error> {
-        let (mut batches, mut size) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut size = 0;
         for part in view.parts_from(offset) {
             let mut more = self.read_part(view, part).await?;
             more.retain(|batch| batch.header.next_offset().0 > offset);

@@ -65,7 +65,8 @@ impl KeyMap {
     /// A random `seed` keeps clients from choosing keys that collide.
     pub(super) fn new(size_max: usize, seed: u64) -> Self {
         // Growing would copy the entries. Pages take no memory until they are written.
-        let (table, entries) = (HashTable::new(), Vec::with_capacity(size_max));
+        let table = HashTable::new();
+        let entries = Vec::with_capacity(size_max);
         Self { table, entries, size_max, seed, shares: 0..SHARE_COUNT, is_full: false, replaced: Replaced::default() }
     }
 
@@ -125,7 +126,8 @@ mod tests {
         let old: Vec<_> = (0..400).map(key).chain([Vec::new()]).collect();
         let new: Vec<_> = (0..600).map(|_| key(200 + random.next_u32() % 400)).chain([Vec::new()]).collect();
         for (size_max, round_counts) in [(1 << 20, 1..2), (4_000, 4..12), (500, 30..200)] {
-            let (mut keys, mut round_count) = (KeyMap::new(size_max, 7), 0);
+            let mut keys = KeyMap::new(size_max, 7);
+            let mut round_count = 0;
             while round_count == 0 || keys.next_round() {
                 (0..).zip(&new).for_each(|(number, key)| keys.add_new(number, key));
                 (0..).zip(&old).for_each(|(number, key)| keys.add_old(number, key));

@@ -124,7 +124,8 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) async fn run(self) -> Result<(), Error> {
-        let (replica, old) = (self.replica, &self.view.base);
+        let replica = self.replica;
+        let old = &self.view.base;
         let replaced = self.mark().await?;
         self.wait_for_space(&replaced).await?;
         let mut survivors = self.pack(replaced, None).await?;
@@ -212,7 +213,8 @@ impl<'a> Pass<'a> {
     ) -> Result<KeyMap, Error> {
         let mut number = 0;
         while !offsets.is_empty() && !keys.is_full {
-            let (started, batches) = (Instant::now(), self.read(&mut offsets).await?);
+            let started = Instant::now();
+            let batches = self.read(&mut offsets).await?;
             let step = move || {
                 let mut visit = |_, record: RecordRef<'_>| {
                     if record.has_key() {
@@ -255,7 +257,8 @@ impl<'a> Pass<'a> {
         for (mut offsets, replaced) in [(self.old_offsets(), replaced.old), (self.new_offsets(), replaced.new)] {
             (survivors.replaced, survivors.number) = (replaced, 0);
             while !offsets.is_empty() {
-                let (started, batches) = (Instant::now(), self.read(&mut offsets).await?);
+                let started = Instant::now();
+                let batches = self.read(&mut offsets).await?;
                 let step = move || batches.iter().try_for_each(|batch| survivors.add(batch)).map(|()| survivors);
                 survivors = self.replica.decode(step).await?;
                 self.pause_after(started).await;

@@ -22,7 +22,8 @@ pub(super) fn horizons(
 ) -> Vec<TombstoneHorizon> {
     let mut horizons: Vec<_> = base.horizons.iter().copied().filter(|horizon| horizon.offset > first_kept).collect();
     if let Some(new) = new {
-        let (step_ms, is_full) = ((retention_ms / STEP_DIVISOR).max(1), horizons.len() >= HORIZON_COUNT_MAX);
+        let step_ms = (retention_ms / STEP_DIVISOR).max(1);
+        let is_full = horizons.len() >= HORIZON_COUNT_MAX;
         horizons.pop_if(|last| is_full || last.time_ms / step_ms == new.time_ms / step_ms);
         horizons.push(new);
     }

@@ -34,11 +34,13 @@ impl Retention {
 
     /// How far the local retention would free the disks.
     pub(super) fn local_start(&self, index: &ArchiveIndex) -> Option<LogStart> {
-        let (replica, log) = (&self.replica, self.replica.group.log());
+        let replica = &self.replica;
+        let log = self.replica.group.log();
         if replica.is_compacted() {
             return (*replica.machine.log_start().borrow()).filter(|start| start.index < index.next_index);
         }
-        let (settings, defaults) = (replica.settings(), &replica.services.archive().ok()??.config);
+        let settings = replica.settings();
+        let defaults = &replica.services.archive().ok()??.config;
         let limit = |own: u64, default: u64| [own, default].into_iter().find(|limit| *limit > 0);
         let age_ms = limit(settings.local_retention_ms, defaults.local_retention_ms);
         let size = limit(settings.local_retention_bytes, defaults.local_retention_bytes);
@@ -91,8 +93,10 @@ impl Retention {
     /// Applies the topic's retention to the archive.
     pub(crate) async fn expire_archived(&self, submissions: &SubmitQueue, term: Term) -> Result<(), Error> {
         let revision = self.replica.revision();
-        let (replica, settings) = (&self.replica, self.replica.settings());
-        let (reader, now_ms) = (replica.archive_reader()?, replica.services.retention_time_ms());
+        let replica = &self.replica;
+        let settings = self.replica.settings();
+        let reader = replica.archive_reader()?;
+        let now_ms = replica.services.retention_time_ms();
         let (age_ms, size_max) = self.limits(&settings);
         let first_index = extents::first_index(*replica.machine.log_start().borrow());
         let floor = self.holds.lowest_blocking_trim().map_or(u64::MAX, |hold| hold.floor.0);

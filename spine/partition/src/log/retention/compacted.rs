@@ -40,7 +40,8 @@ impl Retention {
 
     /// Runs while this replica leads.
     pub(in crate::log) async fn follow_compaction(&self, leading: &Leading) {
-        let (mut awaited, mut expired_at) = (None, Instant::now());
+        let mut awaited = None;
+        let mut expired_at = Instant::now();
         let elected_ms = self.replica.services.now_ms();
         let mut idle = Idle::new(&self.replica);
         loop {
@@ -80,7 +81,8 @@ impl Retention {
         elected_ms: u64,
         awaited: &mut Option<Arc<Base>>,
     ) -> Result<(), Error> {
-        let (replica, view) = (&self.replica, self.replica.compacted().unwrap_or_default());
+        let replica = &self.replica;
+        let view = self.replica.compacted().unwrap_or_default();
         if view.trimmed_for >= view.base.index {
             return self.drop_trimmed_from_archive(leading, &view.base).await;
         }
@@ -121,7 +123,9 @@ impl Retention {
     /// The size limit applies to the base only, so that updates of some keys never push out the others.
     async fn apply_limits(&self, leading: &Leading) -> Result<(), Error> {
         let revision = self.replica.revision();
-        let (replica, settings, mut start) = (&self.replica, self.replica.settings(), 0);
+        let replica = &self.replica;
+        let settings = self.replica.settings();
+        let mut start = 0;
         if settings.retention_ms > 0 && replica.may_expire() {
             start = replica
                 .offset_at_time(replica.services.retention_time_ms().saturating_sub(settings.retention_ms))

@@ -38,7 +38,8 @@ impl Retention {
     pub(super) async fn confirm_objects(&self) {
         let mut indexes = self.replica.machine.watch_archive_index();
         loop {
-            let (index, mut confirmed) = (indexes.borrow_and_update().clone(), Confirmed::default());
+            let index = indexes.borrow_and_update().clone();
+            let mut confirmed = Confirmed::default();
             if let Some(index) = &index
                 && let Err(cause) = Box::pin(self.confirm(index, &mut confirmed.start)).await
             {

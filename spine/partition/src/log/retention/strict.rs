@@ -51,7 +51,8 @@ impl Retention {
     }
 
     async fn expire_in_rounds(&self, leading: Leading) {
-        let (mut expiry, mut settings) = (Expiry::default(), self.replica.settings.subscribe());
+        let mut expiry = Expiry::default();
+        let mut settings = self.replica.settings.subscribe();
         let mut idle = Idle::new(&self.replica);
         while settings.wait_for(|settings| settings.strict_retention && settings.retention_ms > 0).await.is_ok() {
             idle.begin_round();
@@ -81,7 +82,8 @@ impl Retention {
     /// Returns whether it moved the log start.
     async fn expire(&self, leading: &Leading, expiry: &mut Expiry) -> Result<bool, Error> {
         let revision = self.replica.revision();
-        let (replica, settings) = (&self.replica, self.replica.settings());
+        let replica = &self.replica;
+        let settings = self.replica.settings();
         let held_since_ms = self.holds.results_held_since_ms();
         let Some(age_ms) = self.limits(&settings).0.filter(|_| settings.strict_retention) else { return Ok(false) };
         let cutoff_ms = replica.services.retention_time_ms().saturating_sub(age_ms);
@@ -110,7 +112,8 @@ impl Retention {
 
     /// The offset that the holds and the running continuous backup need.
     fn strict_floor(&self) -> Offset {
-        let (log, floor) = (self.replica.group.log(), self.holds.strict_floor());
+        let log = self.replica.group.log();
+        let floor = self.holds.strict_floor();
         match self.backup_floor() {
             u64::MAX => floor,
             index => floor.min(log.header(RaftIndex(index)).map_or(log.log_start(), |header| header.next_offset())),
@@ -119,7 +122,8 @@ impl Retention {
 
     /// The log start that drops the batches from before `cutoff_ms` that are not held, if there are any.
     async fn expired_start(&self, cutoff_ms: u64, expiry: &mut Expiry) -> Result<Option<LogStart>, Error> {
-        let (floor, log_start) = (self.strict_floor(), self.replica.log_start());
+        let floor = self.strict_floor();
+        let log_start = self.replica.log_start();
         if floor <= log_start || expiry.reached_floor == Some(floor) {
             return Ok(None);
         }

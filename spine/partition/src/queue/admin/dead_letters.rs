@@ -100,7 +100,8 @@ impl DeadLetterAdmin {
         let _guard = self.handling.lock().await;
         // A deposed leader would pass over the dead letters that it does not know, and report success.
         replica.confirm_leader().await?;
-        let (log_start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
+        let log_start = replica.log_start().0;
+        let end = replica.group.readable().borrow().next_offset.0;
         let mut open: Vec<u64> = offsets.iter().copied().filter(|offset| (log_start..end).contains(offset)).collect();
         open.sort_unstable();
         open.dedup();
@@ -183,7 +184,8 @@ impl DeadLetterAdmin {
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
         let mut record = Record { id: self.retry_id(offset), ..dead_letter };
         record.headers.retain(|(name, _)| name != REASON_HEADER && is_kept_by_retries(name));
-        let (tenant, services) = (&self.replica.topic.tenant, &self.replica.services);
+        let tenant = &self.replica.topic.tenant;
+        let services = &self.replica.services;
         if let Some(stamp) = stamp.filter(|stamp| !services.is_topic_deleted(tenant, topic, &stamp.source.topic_id)) {
             let count = record.headers.len();
             record.headers.extend(retry_headers(topic, partition, stamp.first.unwrap_or(stamp.offset)));

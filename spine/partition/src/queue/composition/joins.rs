@@ -108,7 +108,8 @@ impl Joins {
 /// Makes joins due for as long as this replica leads.
 pub(crate) async fn release_joins(replica: Arc<Replica>, joins: Arc<Joins>, scheduler: Scheduler) {
     let _forgets = ForgetJoins(&joins);
-    let (mut scheduled, mut pause) = (replica.machine.scheduled(), PAUSE_MIN);
+    let mut scheduled = replica.machine.scheduled();
+    let mut pause = PAUSE_MIN;
     let mut trails = Trails::new();
     loop {
         scheduled.borrow_and_update();

@@ -132,7 +132,8 @@ impl Scheduler {
         let half = |limit: u64| (limit > 0).then_some(limit / 2);
         let age_ms = half(settings.retention_ms).filter(|_| self.replica.may_expire());
         let size = half(settings.retention_bytes);
-        let (log, end) = (self.replica.group.log(), self.replica.group.readable().borrow().next_offset.0);
+        let log = self.replica.group.log();
+        let end = self.replica.group.readable().borrow().next_offset.0;
         let Some((_, wanted)) = log.retention_point(now_ms, age_ms, size, Offset(u64::MAX)) else { return Vec::new() };
         let first = self.replica.machine.lock().state.jobs().scheduled_offsets().next();
         let Some(first) = first.filter(|first| *first < wanted.0) else { return Vec::new() };
@@ -154,7 +155,8 @@ impl Scheduler {
 
     /// Rewrites as many of `jobs` as fit in one entry, in order. Returns their new offsets and the entry's size.
     async fn rewrite(&self, jobs: &[u64], is_due: bool) -> Result<(Range<u64>, u64), Error> {
-        let (mut builder, mut stamps) = (BatchBuilder::new(), Vec::with_capacity(jobs.len()));
+        let mut builder = BatchBuilder::new();
+        let mut stamps = Vec::with_capacity(jobs.len());
         for (offset, found) in jobs.iter().zip(self.scheduled_records(jobs).await?) {
             let Some((record, stamp)) = found else { continue };
             let is_full = !stamps.is_empty() && builder.size() + record.size() > ENTRY_SIZE_MAX;
@@ -169,7 +171,8 @@ impl Scheduler {
         // Jobs that stay scheduled may have arrived compressed, and must not fill the topic now.
         let mut batch = builder.build(if is_due { Compression::None } else { Compression::Lz4 }, None);
         let stamps = put_stamps(&mut batch, encode_job_stamps(stamps))?;
-        let (size, count) = (batch.header.batch_size(), u64::from(batch.header.record_count));
+        let size = batch.header.batch_size();
+        let count = u64::from(batch.header.record_count);
         self.leading.submissions().reserve(size)?;
         let (reply, proposed) = oneshot::channel();
         let submission = Submission::Data {
@@ -197,16 +200,19 @@ impl Scheduler {
     async fn scheduled_records(&self, jobs: &[u64]) -> Result<Vec<Option<(EncodedRecord, JobStamp)>>, Error> {
         let mut wanted: Vec<(u64, usize)> = jobs.iter().copied().zip(0..).collect();
         wanted.sort_unstable();
-        let (mut out, mut size) = (vec![None; jobs.len()], 0);
+        let mut out = vec![None; jobs.len()];
+        let mut size = 0;
         let mut wanted = wanted.into_iter().peekable();
         while let Some((first, _)) = wanted.peek().copied()
             && size < limits::BATCH_SIZE_MAX
         {
             let batch = read_batch_containing(&self.replica, first).await?;
-            let (base, end) = (batch.header.base_offset.0, batch.header.next_offset().0);
+            let base = batch.header.base_offset.0;
+            let end = batch.header.next_offset().0;
             let unreadable = |cause| error(ErrorKind::Internal, cause);
             let stamps = StampIndex::new(&batch.stamps, batch.header.record_count).map_err(unreadable)?;
-            let (mut records, mut next) = (RecordCursor::new(&batch).map_err(unreadable)?, base);
+            let mut records = RecordCursor::new(&batch).map_err(unreadable)?;
+            let mut next = base;
             while let Some((offset, index)) = wanted.next_if(|(offset, _)| *offset < end) {
                 (next..offset).try_for_each(|_| records.skip()).map_err(unreadable)?;
                 next = offset + 1;

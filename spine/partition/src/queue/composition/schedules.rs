@@ -178,8 +178,10 @@ impl ScheduleRunner {
         let mut builder = BatchBuilder::new();
         let record = Record { id: self.event_id(&firing), ..job_of(schedule, firing.time_ms) };
         builder.push(&record).map_err(|cause| bad_batch(&cause))?;
-        let (request, batch) = (wire::Produce::default(), builder.build(Compression::None, None));
-        let (quotas, header) = (self.replica.services.quotas(&self.replica.topic.tenant), batch.header.clone());
+        let request = wire::Produce::default();
+        let batch = builder.build(Compression::None, None);
+        let quotas = self.replica.services.quotas(&self.replica.topic.tenant);
+        let header = batch.header.clone();
         let write = async { self.writer.submit(Submitter::Schedule(firing), request, batch, None)?.outcome().await };
         quotas.write_outputs(header, write, |_| true).await.map(drop)
     }

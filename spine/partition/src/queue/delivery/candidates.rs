@@ -36,7 +36,8 @@ impl Candidate {
     /// The next attempt of a pending job.
     pub(crate) fn retry(queue: &Queue, offset: u64) -> Option<Self> {
         let pending = queue.pending().get(&offset)?;
-        let (attempt, started) = (pending.attempt + 1, pending.started() + 1);
+        let attempt = pending.attempt + 1;
+        let started = pending.started() + 1;
         Some(Self { offset, attempt, started, is_unblocked: false, is_suspect: pending.history.crashes() > 0 })
     }
 }

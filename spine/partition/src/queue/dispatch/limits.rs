@@ -213,7 +213,9 @@ mod tests {
     #[test]
     fn a_rate_is_reached_with_coarse_timers_and_not_saved_up_while_idle() {
         let limit = Limit { concurrency: None, interval: Some(Duration::from_micros(100)) };
-        let (start, mut last, mut count) = (Instant::now(), None, 0);
+        let start = Instant::now();
+        let mut last = None;
+        let mut count = 0;
         for now in (0..=200).map(|step| start + Duration::from_millis(5 * step)) {
             for _ in 0..limit.allowance(0, last, now) {
                 (last, count) = (limit.next_due(last, now), count + 1);

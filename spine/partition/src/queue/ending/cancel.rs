@@ -161,7 +161,8 @@ impl<'a> Cancellations<'a> {
     }
 
     fn plan_at(&self, first: u64, offset: u64, finalizer: &Finalizer) -> Plan {
-        let (log_start, end) = (self.replica.log_start().0, self.replica.group.readable().borrow().next_offset.0);
+        let log_start = self.replica.log_start().0;
+        let end = self.replica.group.readable().borrow().next_offset.0;
         if offset < log_start || first >= end {
             let message =
                 format_args!("no such job: {} has jobs from offset {log_start} to {end}", self.replica.name());
@@ -182,8 +183,11 @@ impl<'a> Cancellations<'a> {
             let is_it = |(job, _): &&(EndedJob, bool)| job.offset == offset && job.group == group;
             finalizer.finalized.iter().find(is_it).map(|(_, is_cancelled)| Plan::Done(*is_cancelled))
         };
-        let (mut held, mut is_ending, mut is_done) = (Vec::new(), None, jobs.is_parked(offset));
-        let (mut group_count, mut done_count) = (0, 0);
+        let mut held = Vec::new();
+        let mut is_ending = None;
+        let mut is_done = jobs.is_parked(offset);
+        let mut group_count = 0;
+        let mut done_count = 0;
         for (group, queue) in shared.state.live_queues() {
             group_count += 1;
             let pending = queue.pending().get(&offset);

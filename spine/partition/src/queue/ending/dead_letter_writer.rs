@@ -198,7 +198,8 @@ impl DeadLetterWriter<'_> {
         let shared = self.replica.machine.lock();
         let pending = shared.state.queue(&job.group).and_then(|queue| queue.pending().get(&job.offset));
         let Some(pending) = pending else { return format!("{} attempts without an ack", job.attempt) };
-        let (started, reasons) = (pending.started(), pending.history.reasons());
+        let started = pending.started();
+        let reasons = pending.history.reasons();
         let mut out = format!("{started} attempts without an ack");
         for (before, reason) in (0..reasons.len() as u32).rev().zip(reasons) {
             let _ = write!(out, "; attempt {}: {reason}", started.saturating_sub(before));

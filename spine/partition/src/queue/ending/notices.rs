@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn a_notice_outlasts_an_abandoned_poll_and_departed_workers_are_forgotten() {
-        let (mut notices, now) = (Notices::default(), Instant::now());
+        let mut notices = Notices::default();
+        let now = Instant::now();
         let lease = LeaseRef { offset: 7, attempt: 1 };
         notices.poll(recipient("a"), oneshot::channel().0, now);
         notices.post(Notice { recipient: recipient("a"), lease, expires_at: now + Duration::from_secs(30) }, now);

@@ -77,7 +77,8 @@ pub(crate) async fn unfired(replica: &Replica, jobs: &[u64]) -> Result<Vec<u64>,
     const RESTORED_EXPIRY_MS: u64 = 1;
     replica.confirm_leader().await?;
     let retained = replica.log_start().0..replica.group.readable().borrow().next_offset.0;
-    let (recoveries, mut unfired) = (replica.settings().recoveries, Vec::new());
+    let recoveries = replica.settings().recoveries;
+    let mut unfired = Vec::new();
     for &job in jobs.iter().take(limits::JOB_LIST_COUNT_MAX as usize) {
         if retained.contains(&job) && read_job_stamp(replica, job).await?.expires_ms != RESTORED_EXPIRY_MS {
             unfired.push(job);
@@ -114,7 +115,8 @@ fn progress(group: &str, queue: &Queue, offset: u64, is_parked: bool) -> JobProg
         JobProgress { group: group.to_owned(), progress, progress_ms: progress_ms.unwrap_or(0), ..Default::default() };
     if let Some(lease) = queue.leases().get(offset) {
         let reasons = lease.history.reasons().iter().map(ToString::to_string).collect();
-        let (attempt, worker) = (lease.attempt.saturating_sub(lease.history.unstarted()), lease.owner.worker.clone());
+        let attempt = lease.attempt.saturating_sub(lease.history.unstarted());
+        let worker = lease.owner.worker.clone();
         return JobProgress { state: JobState::Running.into(), attempt, worker, reasons, ..out };
     }
     if let Some(pending) = queue.pending().get(&offset) {

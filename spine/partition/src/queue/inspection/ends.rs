@@ -49,7 +49,8 @@ pub(crate) async fn answered_end(replica: &Replica) -> u64 {
 /// The newest results that `request` selects, without those whose job had ended with another group's result.
 pub(crate) async fn newest_results(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
     let mut found = ask(replica, request).await?;
-    let (log_start, mut next) = (replica.log_start().0, Some(0));
+    let log_start = replica.log_start().0;
+    let mut next = Some(0);
     found.contested.retain(|job| *job >= log_start);
     while let Some(from) = next {
         let earliest = search(replica, found.contested.clone(), None, from).await?;
@@ -109,7 +110,8 @@ async fn search(
 }
 
 async fn ask(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
-    let (jobs_topic, topic_id) = (replica.topic.name.clone(), replica.topic_id.clone());
+    let jobs_topic = replica.topic.name.clone();
+    let topic_id = replica.topic_id.clone();
     let request = FindResultsRequest { jobs_topic, topic_id, recoveries: replica.settings().recoveries, ..request };
     replica.services.find_results(replica.topic.clone(), replica.partition.0, request).await
 }

@@ -61,7 +61,9 @@ fn may_wait_for_spread(replica: &Replica, state: &PartitionState, group: &str, o
 
 /// Why a group is not running a job that it has yet to finish.
 pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFacts<'_>, job: &WaitingJob) -> JobWait {
-    let (now, limits, queue) = (Instant::now(), Limits::of(replica), state.queue(group.name));
+    let now = Instant::now();
+    let limits = Limits::of(replica);
+    let queue = state.queue(group.name);
     let workers = group.workers.labels(group.name, queue, now);
     let unreleased_count = group.timers.map_or(0, |timers| timers.unreleased().count());
     let leased_count = queue.map_or(0, |queue| queue.leases().len()) + unreleased_count + replayed_count(state);

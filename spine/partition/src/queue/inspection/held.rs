@@ -44,8 +44,10 @@ impl<'a> HeldLeases<'a> {
 
     /// Stores a failed result on the worker's behalf, unless the job has a result.
     pub async fn store_failure(&self, offset: u64, lease: &Lease) -> Result<(), Error> {
-        let (replica, owner) = (self.replica, &lease.owner);
-        let (batch, job) = (read_batch_containing(replica, offset).await?, read_record(replica, offset).await?);
+        let replica = self.replica;
+        let owner = &lease.owner;
+        let batch = read_batch_containing(replica, offset).await?;
+        let job = read_record(replica, offset).await?;
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten().unwrap_or_default();
         let first = replica.machine.lock().state.jobs().original_offset(offset);
         let claims = wire::LeaseClaims {

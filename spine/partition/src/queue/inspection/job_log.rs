@@ -79,7 +79,8 @@ async fn scan(
     end: u64,
     is_wanted: impl Fn(&wire::JobReport) -> bool,
 ) -> Result<(), Error> {
-    let (deadline, mut size) = (Instant::now() + SCAN_TIME_MAX, 0);
+    let deadline = Instant::now() + SCAN_TIME_MAX;
+    let mut size = 0;
     while page.cursor < end && size < PAGE_SIZE_MAX && Instant::now() < deadline {
         let entries = replica.read_entries(page.cursor..end, READ_SIZE).await?;
         page.cursor = entries.last().map_or(end, |last| last.header.index.0 + 1);

@@ -193,7 +193,8 @@ impl<'a> JobQuery<'a> {
         let Range { start, mut end } = self.offsets(before).await?;
         let open = self.open_offsets(&(start..end));
         let step_count_max = if self.filter.is_some() { FILTERED_STEP_COUNT_MAX } else { STEP_COUNT_MAX };
-        let (mut scanner, mut jobs) = (Scanner::new(self.replica, step_count_max), Vec::<JobSummary>::new());
+        let mut scanner = Scanner::new(self.replica, step_count_max);
+        let mut jobs = Vec::<JobSummary>::new();
         loop {
             if let Some(open) = &open {
                 let last = end.checked_sub(1).and_then(|last| open.select(open.rank(last).checked_sub(1)?));
@@ -234,7 +235,8 @@ impl<'a> JobQuery<'a> {
         let log_start = self.replica.log_start().0;
         let mut wanted: RoaringTreemap =
             results.iter().map(|result| result.job).filter(|job| *job >= log_start).collect();
-        let (scanner, mut found) = (Scanner::new(self.replica, 1), BTreeMap::new());
+        let scanner = Scanner::new(self.replica, 1);
+        let mut found = BTreeMap::new();
         while let Some(first) = wanted.min() {
             let Some(batch) = scanner.read_from(first, 1).await?.into_iter().next() else { break };
             let jobs = self.matches_in(&batch, |offset| wanted.contains(offset))?;
@@ -250,7 +252,8 @@ impl<'a> JobQuery<'a> {
 
     /// The offsets that can match the request's times, id and cursor.
     async fn offsets(&self, before: u64) -> Result<Range<u64>, Error> {
-        let (replica, request) = (self.replica, self.request);
+        let replica = self.replica;
+        let request = self.request;
         let readable = *replica.group.readable().borrow();
         let start = replica.log_start().0.max(if request.since_ms > 0 {
             replica.offset_at_time(request.since_ms).await?.0
@@ -302,14 +305,16 @@ impl<'a> JobQuery<'a> {
     }
 
     fn try_matches_in(&self, batch: &Batch, is_wanted: impl Fn(u64) -> bool) -> Result<Vec<JobSummary>, DecodeError> {
-        let (request, header) = (self.request, &batch.header);
+        let request = self.request;
+        let header = &batch.header;
         let is_in_time =
             header.time_ms >= request.since_ms && (request.until_ms == 0 || header.time_ms < request.until_ms);
         if !is_in_time || ((request.unlinked_retries || !request.job_id.is_empty()) && batch.stamps.is_empty()) {
             return Ok(Vec::new());
         }
         let stamps = StampIndex::new(&batch.stamps, header.record_count)?;
-        let (mut records, mut jobs) = (RecordCursor::new(batch)?, Vec::new());
+        let mut records = RecordCursor::new(batch)?;
+        let mut jobs = Vec::new();
         for (index, offset) in (header.base_offset.0..header.next_offset().0).enumerate() {
             if !is_wanted(offset) {
                 records.skip()?;
@@ -345,7 +350,8 @@ impl<'a> JobQuery<'a> {
                 continue;
             }
             if let Some(job) = self.summary(&self.replica.machine.lock().state, offset, &stamp) {
-                let (job_id, key) = (job_id.to_owned(), key.to_vec().into());
+                let job_id = job_id.to_owned();
+                let key = key.to_vec().into();
                 jobs.push(JobSummary { job_id, key, time_ms: header.time_ms, ..job });
             }
         }
@@ -354,7 +360,8 @@ impl<'a> JobQuery<'a> {
 
     /// What the state knows about the record at `offset`, if it is a job and matches the states and worker.
     fn summary(&self, state: &PartitionState, offset: u64, stamp: &JobStamp) -> Option<JobSummary> {
-        let (request, by_result) = (self.request, !self.request.outcomes.is_empty());
+        let request = self.request;
+        let by_result = !self.request.outcomes.is_empty();
         if !by_result && !is_job(state, offset, stamp) {
             return None;
         }

@@ -55,7 +55,8 @@ impl StartedJobs {
 
     /// Splits `first..end` into ranges, each with whether it is unstarted.
     pub(crate) fn split(&self, first: u64, end: u64) -> Vec<(u64, u64, bool)> {
-        let (mut out, mut next) = (Vec::new(), first);
+        let mut out = Vec::new();
+        let mut next = first;
         for (from, to, _) in self.unstarted.within(first, end) {
             if next < from {
                 out.push((next, from, false));

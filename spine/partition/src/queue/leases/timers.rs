@@ -178,7 +178,9 @@ impl<'a> Timers<'a> {
         now: Instant,
     ) {
         let metrics = &replica.metrics;
-        let (first, attempt, count) = (range.first, range.attempt, range.count as usize);
+        let first = range.first;
+        let attempt = range.attempt;
+        let count = range.count as usize;
         let end = first + count as u64;
         let mut wait = || {
             group_timers.end_leases(first, end);

@@ -16,7 +16,8 @@ pub(crate) fn check(
     limits: wire::ResourceLimits,
     cost: wire::Cost,
 ) -> Result<(), Error> {
-    let (budget, spent) = (rig.budget.unwrap_or_default(), rig.spent.unwrap_or_default());
+    let budget = rig.budget.unwrap_or_default();
+    let spent = rig.spent.unwrap_or_default();
     let runs_max = Some(limits.max_runs).filter(|limit| *limit > 0);
     let microjoules_max = (limits.max_energy_joules > 0.0).then(|| (limits.max_energy_joules * MICRO).round() as u64);
     let rows = [

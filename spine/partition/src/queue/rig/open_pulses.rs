@@ -61,7 +61,8 @@ pub(crate) fn with_lost_pulse(replica: &Replica, mut rig: wire::RigState) -> wir
 /// # Errors
 /// OVERLOADED if the pulse is not opened in time.
 pub(crate) async fn await_lost_pulse(replica: &Replica) -> Result<(), Error> {
-    let (deadline, mut readable) = (Instant::now() + LOST_PULSE_TIMEOUT, replica.group.readable());
+    let deadline = Instant::now() + LOST_PULSE_TIMEOUT;
+    let mut readable = replica.group.readable();
     while is_lost_pulse_due(replica) {
         if !matches!(timeout_at(deadline, readable.changed()).await, Ok(Ok(()))) {
             return Err(overloaded(format_args!(
@@ -99,7 +100,8 @@ fn hook_failed(worker: &str, error: &str) -> Command {
 
 impl RigKeeper<'_> {
     fn open_pulse(&self, holder: Option<RigHolder>, reason: &str) -> OpenPulse {
-        let (reason, time_ms) = (truncated(reason, REASON_SIZE_MAX).to_owned(), self.replica.services.now_ms());
+        let reason = truncated(reason, REASON_SIZE_MAX).to_owned();
+        let time_ms = self.replica.services.now_ms();
         OpenPulse { holder, reason, time_ms, ..Default::default() }
     }
 
@@ -110,7 +112,8 @@ impl RigKeeper<'_> {
             !holder.operator_type.is_empty() && !state.rig().status().operator_types.contains(&holder.operator_type);
         let may_be_on = holder.firing || (never_fires && !self.is_returned && self.has_effects(&holder.group));
         (may_be_on && are_kept(state) && !planted::has(Bug::ForgetsOpenPulse)).then(|| {
-            let (topic, worker) = (&self.replica.topic.name, &holder.worker);
+            let topic = &self.replica.topic.name;
+            let worker = &holder.worker;
             tracing::warn!(topic, worker, "a gateway did not report the end of its pulse; the hardware may be on");
             Command::Open(self.open_pulse(Some(holder.clone()), "its gateway did not report its end"))
         })
@@ -132,7 +135,8 @@ impl RigKeeper<'_> {
         now: Instant,
     ) -> Vec<Command> {
         let Some(left) = request.left_open.as_ref().filter(|_| are_kept(state)) else { return Vec::new() };
-        let (rig, lease) = (state.rig().status(), request.lease.unwrap_or_default());
+        let rig = state.rig().status();
+        let lease = request.lease.unwrap_or_default();
         let current = rig.holder.clone().filter(|holder| has_fired(holder, request, left.number));
         let used = left.used.filter(|_| current.as_ref().is_some_and(|holder| holder.firing));
         if current.is_some() {
@@ -216,7 +220,8 @@ impl RigKeeper<'_> {
     /// Says so, if an open pulse keeps jobs from starting.
     pub(in crate::queue) fn obstacle(&self, state: &PartitionState) -> Option<String> {
         self.awaits_silence(state).then(|| {
-            let (topic, error) = (&self.replica.topic.name, &state.rig().status().silence_error);
+            let topic = &self.replica.topic.name;
+            let error = &state.rig().status().silence_error;
             let failure = if error.is_empty() { String::new() } else { format!(" and the silence hook failed ({error})") };
             format!("a pulse is open{failure}, so the hardware may be on; check it, then run `arqon queue acknowledge {topic}`")
         })

@@ -116,8 +116,10 @@ impl<'a> AttemptSpans<'a> {
         batch: &Batch,
         leases: &mut BTreeMap<u64, Attempt>,
     ) -> Vec<u64> {
-        let (replica, open) = (self.replica, self.open.entry(group.to_owned()).or_default());
-        let (start_ns, mut opened) = (now_ns(), Vec::new());
+        let replica = self.replica;
+        let open = self.open.entry(group.to_owned()).or_default();
+        let start_ns = now_ns();
+        let mut opened = Vec::new();
         visit_records(batch, |index, record, stamp| {
             let offset = batch.header.base_offset.0 + u64::from(index);
             let Some(attempt) = leases.remove(&offset) else { return };

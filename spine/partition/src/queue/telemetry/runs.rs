@@ -66,7 +66,8 @@ impl<'a> RunTracker<'a> {
         retry_times.clear();
         let shared = replica.machine.lock();
         for (group, queue) in shared.state.queues() {
-            let (runs, mut by_operator) = (self.by_group.entry(group.to_owned()).or_default(), BTreeMap::new());
+            let runs = self.by_group.entry(group.to_owned()).or_default();
+            let mut by_operator = BTreeMap::new();
             let mut inherit = |first, end, operator: &Arc<str>, first_owner| {
                 let run = by_operator.entry(operator.clone()).or_insert_with(|| {
                     let labels = VersionLabels::of(operator, group.starts_with(REPLAY_GROUP));
@@ -89,7 +90,8 @@ impl<'a> RunTracker<'a> {
 
     /// A committed grant has leased the jobs in `ranges`.
     pub(crate) fn on_granted(&mut self, assignment: &Assignment, ranges: &[OffsetRange], now: Instant) {
-        let (replica, group) = (self.replica, &assignment.group);
+        let replica = self.replica;
+        let group = &assignment.group;
         let tenant = &replica.topic.tenant;
         let labels = VersionLabels::of(&assignment.waiting.owner.operator, assignment.granted.replay.is_some());
         let run = Run {
@@ -138,7 +140,8 @@ impl<'a> RunTracker<'a> {
 
     /// For how long the first attempts in the groups of the running canary have been leased.
     pub(crate) fn running(&self, promotion: &Promotion) -> CanaryCounts {
-        let (replays, mut counts) = (self.replica.replays.borrow().clone(), CanaryCounts::default());
+        let replays = self.replica.replays.borrow().clone();
+        let mut counts = CanaryCounts::default();
         let shared = self.replica.machine.lock();
         for (group, runs) in &self.by_group {
             let Some(canary) = replays.running_canary(&promotion.topic, group) else { continue };
@@ -161,7 +164,8 @@ impl<'a> RunTracker<'a> {
         let Some(last) = replays.canaries.iter().rfind(|it| it.is_aborted() && it.id > self.drained_canary) else {
             return;
         };
-        let (shared, mut limits_ms) = (self.replica.machine.lock(), BTreeMap::new());
+        let shared = self.replica.machine.lock();
+        let mut limits_ms = BTreeMap::new();
         for (group, queue) in shared.state.queues() {
             let (Some(runs), Some(timers)) = (self.by_group.get(group), timers.by_group.get_mut(group)) else {
                 continue;

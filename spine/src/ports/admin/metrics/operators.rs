@@ -21,7 +21,8 @@ type Labels<'a> = [(&'static str, &'a str); 4];
 type Counter = fn(&VersionCounters) -> &AtomicU64;
 
 pub(super) fn encode(out: &mut MetricWriter<'_>, node: &MetricSources) -> fmt::Result {
-    let (published, running) = (node.router.metadata.published(), node.operators.live_versions());
+    let published = node.router.metadata.published();
+    let running = node.operators.live_versions();
     let live = |operator_type: &str, version: &str| VersionLabels::new(operator_type, version, false);
     let jobs_topics = published.state.topics().filter(|topic| topic.config.class == TopicClass::Jobs.name());
     let tenants: BTreeSet<&str> = jobs_topics.map(|topic| &*topic.config.tenant).collect();

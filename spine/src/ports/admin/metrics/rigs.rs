@@ -18,9 +18,11 @@ impl MetricWriter<'_> {
         let help = "1 while an exclusive queue starts no job because a silence hook has failed";
         self.gauges("rig_silence_failed", help, failed)?;
 
-        let (mut amounts, mut limits) = (Vec::new(), Vec::new());
+        let mut amounts = Vec::new();
+        let mut limits = Vec::new();
         for (labels, rig) in rigs() {
-            let (spent, budget) = (rig.spent.unwrap_or_default(), rig.budget.unwrap_or_default());
+            let spent = rig.spent.unwrap_or_default();
+            let budget = rig.budget.unwrap_or_default();
             for (unit, scale, amount, limit) in [
                 ("runs", 1.0, spent.runs, budget.runs),
                 ("joules", 1e6, spent.microjoules, budget.microjoules),

@@ -28,7 +28,8 @@ impl Grants<'_> {
         let mut workers: Vec<Labels> = waiting().map(|waiting| waiting.labels.clone()).collect();
         workers.sort_unstable();
         workers.dedup();
-        let (replica, end) = (self.replica, self.readable.next_offset.0);
+        let replica = self.replica;
+        let end = self.readable.next_offset.0;
         let input = RoundInput {
             limits,
             offsets: target.floor.max(replica.queue_start().0)..end,
