@@ -1,6 +1,7 @@
 //! Configures the level and format of logging to standard error.
 
 mod repeats;
+mod targets;
 
 use std::io::IsTerminal;
 
@@ -59,9 +60,10 @@ pub fn start(args: LogArgs, configured: &str, configured_json: bool) {
     let openraft = if matches!(level, "debug" | "trace") { "warn" } else { "off" };
     // A worker of `arqon eval run` is not meant to get live jobs.
     let quiet = if std::env::var_os("ARQON_EVAL").is_some() { ",arqon_sdk::worker::admission=off" } else { "" };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| {
-        EnvFilter::new(format!("{level},openraft={openraft},h2=warn,hyper=warn,tower=warn{quiet}"))
-    });
+    let chosen = std::env::var(EnvFilter::DEFAULT_ENV).ok();
+    let chosen = chosen.and_then(|filter| EnvFilter::builder().parse(targets::in_all_crates(&filter)).ok());
+    let filter = chosen
+        .unwrap_or_else(|| EnvFilter::new(format!("{level},openraft={openraft},h2=warn,hyper=warn,tower=warn{quiet}")));
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Repeats::default());
     // Reporting a failed write would panic once the terminal is closed.
     let logs = logs.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
