@@ -1,4 +1,4 @@
-//! What the cluster observes about the versions of apps (ADR 59). `metadata/apps.rs` has their records.
+//! What the cluster observes about the versions of apps (ADR 59). The metadata has their records.
 //!
 //! ```text
 //!   workers.rs  their workers and queues, from the operator registry

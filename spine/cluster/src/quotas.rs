@@ -1,7 +1,7 @@
-//! Enforces the quotas whose use is spread over the nodes. `metadata/quotas.rs` enforces the others.
+//! Enforces the quotas whose use is spread over the nodes. The metadata enforces the others.
 //!
 //! While any tenant has a quota, each node fetches the other nodes' use in *rounds*, a few times a second. It enforces
-//! its own use plus their last reports. `tenants` counts and limits the use on this node.
+//! its own use plus their last reports. `arqon_spine_core::tenants` counts and limits the use on this node.
 
 mod metrics;
 

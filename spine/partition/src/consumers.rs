@@ -5,7 +5,7 @@
 //!   members --ConsumerSync--> coordinator.rs --> live_group.rs   sessions, polls, pending changes
 //!      ^                         |
 //!      |                         v  one entry in flight; later changes are batched
-//!      '-- assignments -- state/consumers.rs
+//!      '-- assignments -- spine/state/src/consumers.rs
 //! ```
 //!
 //! Session timers are local to the leader and restart with each term. Only this task changes groups that have native

@@ -7,7 +7,7 @@
 //!
 //! An open pulse outlives its holder, and only a `close` command removes it.
 //!
-//! The leader decides whether a pulse is allowed and when the rig is released (`partition/queue/rig.rs`).
+//! The leader decides whether a pulse is allowed and when the rig is released (`spine/partition/src/queue/rig.rs`).
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Fires the schedules of a jobs topic, on the leader of its first partition.
 //!
-//! The job's stamp names the firing, and the partition accepts each firing once (`state/firings.rs`).
+//! The job's stamp names the firing, and the partition accepts each firing once (`spine/state/src/firings.rs`).
 
 use std::{
     collections::BTreeMap,

@@ -2,7 +2,7 @@
 //!
 //! A job has ended at its first result, or once all groups, of which there is at least one, have settled it without one.
 //! The second is in this partition's state. For the first, the results partition is asked.
-//! If that result is a handover, its pipeline goes on: see `partition/pipelines.rs`.
+//! If that result is a handover, its pipeline goes on: see `pipelines.rs`.
 
 use std::{collections::BTreeMap, time::Duration};
 

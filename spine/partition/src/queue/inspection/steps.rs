@@ -1,4 +1,4 @@
-//! One hop of the follower in `partition/pipelines.rs`: the latest runs of some jobs, with their first results.
+//! One hop of the follower in `pipelines.rs`: the latest runs of some jobs, with their first results.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

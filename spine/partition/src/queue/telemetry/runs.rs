@@ -1,6 +1,6 @@
 //! Observes each job from its grant to its settlement, on the leader, for the metrics of operator versions and canaries.
 //!
-//! An ack does not say whether the job's result is a failure; `log/failed_results.rs` counts those.
+//! An ack does not say whether the job's result is a failure; `jobs/failed_results.rs` counts those.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
