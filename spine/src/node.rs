@@ -37,7 +37,7 @@ use tokio::{
 use self::components::{Components, Resources};
 use crate::ports::{
     admin::{self, AdminState},
-    client, control, kafka,
+    client, kafka,
 };
 
 /// How long each step of a shutdown may take.
@@ -196,7 +196,7 @@ impl Node {
             let client = client::serve(clients, client, certificates.clone());
             let api = components.api.clone();
             let identity = components.identity.clone();
-            let control = control::serve(api, identity, control_port, certificates, stopping.subscribe());
+            let control = arqon_spine_control::serve(api, identity, control_port, certificates, stopping.subscribe());
             let mut ports = vec![
                 serve_port(&host, &stopping, "client port", client),
                 serve_port(&host, &stopping, "control port", control),

@@ -1,7 +1,8 @@
-//! A node's network ports. Each decodes requests, calls `api/` or another component, and encodes the response.
+//! A node's network ports. Each decodes requests, calls the API or another component, and encodes the response.
+//!
+//! The control port is in `arqon_spine_control`.
 
 pub(crate) mod admin;
 pub(crate) mod client;
-pub(crate) mod control;
 pub(crate) mod kafka;
 pub(crate) mod peer;

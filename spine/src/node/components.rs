@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Verifier, wire};
 use arqon_raft::Host;
+use arqon_spine_api::{Api, Dependencies};
 use arqon_spine_cluster::{
     backup::Backups,
     cluster::{
@@ -33,13 +34,10 @@ use arqon_storage::Store;
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
 use super::{operator_tracker::OperatorTracker, services::NodeServices};
-use crate::{
-    api::{Api, Dependencies},
-    ports::{
-        admin::MetricSources,
-        client::{ClientPort, metrics::Metrics},
-        peer::PeerPort,
-    },
+use crate::ports::{
+    admin::MetricSources,
+    client::{ClientPort, metrics::Metrics},
+    peer::PeerPort,
 };
 
 /// How often the certificate files are checked.

@@ -29,6 +29,7 @@ pub(super) mod writer;
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{CLIENT_VERSIONS, Need, Session, TOKEN_SIZE_MAX, TokenError, limits, wire};
+use arqon_spine_api::{Api, authorize};
 use arqon_spine_cluster::{audit::Origin, cluster::Health, identity::Identity, quotas::Quotas, routing::Router};
 use arqon_spine_core::{capacity::Capacity, config::certificates::Certificates, error::invalid, tenants::ClientQuota};
 use tokio::{
@@ -48,7 +49,6 @@ use self::{
     slots::Slots,
     writer::Outgoing,
 };
-use crate::api::{Api, authorize};
 
 /// Maximum size of the first frame, in bytes. It holds little more than a token.
 const HELLO_SIZE_MAX: usize = TOKEN_SIZE_MAX + (4 << 10);

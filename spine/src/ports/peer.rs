@@ -1,8 +1,8 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
-use crate::api::ArchiveApi;
 use std::sync::Arc;
 
+use arqon_spine_api::ArchiveApi;
 use arqon_spine_cluster::{
     audit::read::FetchAudit,
     canaries::CanaryMonitor,

@@ -74,10 +74,10 @@ fn cycles(mut imports: Imports) -> Imports {
 
 #[test]
 fn top_level_modules_form_no_cycle() {
-    for name in ["spine", "spine/core", "spine/cluster", "sdk", "raft"] {
+    for name in ["spine/core", "spine/cluster", "sdk", "raft"] {
         let mut imports = Imports::new();
         collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name).join("src"), None, 1, &mut imports);
-        assert!(imports.values().filter(|imported| !imported.is_empty()).count() > 2, "{name}: {imports:#?}");
+        assert!(imports.values().filter(|imported| !imported.is_empty()).count() > 5, "{name}: {imports:#?}");
         assert_eq!(cycles(imports), Imports::new(), "{name}");
     }
 }

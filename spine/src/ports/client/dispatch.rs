@@ -3,10 +3,9 @@
 //! `Produce`, `Complete`, `Fetch`, `Work`, `WatchWork` and `DescribeTopic` are handled in `requests.rs` and never get here.
 
 use arqon_proto::{Need, wire};
+use arqon_spine_api::{Api, Credentials, WorkerConnection, authorize};
 use arqon_spine_core::error::{Error, ErrorKind, error, invalid};
 use wire::frame::Body;
-
-use crate::api::{Api, Credentials, WorkerConnection, authorize};
 
 pub(super) async fn dispatch(
     api: &Api,

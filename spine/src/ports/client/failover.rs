@@ -4,10 +4,9 @@ use arqon_proto::{
     NodeId,
     wire::{self, frame::Body},
 };
+use arqon_spine_api::Credentials;
 use arqon_spine_cluster::routing::Router;
 use arqon_spine_core::error::{Error, ErrorKind};
-
-use crate::api::Credentials;
 
 /// The client addresses of the other nodes.
 pub(super) fn peer_addresses(router: &Router) -> Vec<String> {

@@ -6,6 +6,7 @@ mod workers;
 use std::sync::{Arc, OnceLock};
 
 use arqon_proto::{Batch, NodeId, Session, Watches, limits, wire};
+use arqon_spine_api::{Credentials, OlderReader, WorkerConnection};
 use arqon_spine_cluster::{audit::Origin, routing::older_clients::ClientCache};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
@@ -29,7 +30,6 @@ use super::{
     reader::Received,
     writer::{Held, Outgoing},
 };
-use crate::api::{Credentials, OlderReader, WorkerConnection};
 
 /// Maximum flow-control credit that a client may accumulate, in bytes.
 const CREDIT_SIZE_MAX: usize = 1 << 30;

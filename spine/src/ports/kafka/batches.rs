@@ -7,6 +7,7 @@ use arqon_proto::{
     Batch, Compression, EventType, IN_ORDER_HEADER, JOB_ID_HEADER, Need, ProducerStamp, RecordCursor, TopicClass, Verb,
     wire,
 };
+use arqon_spine_api::authorize;
 use arqon_spine_cluster::routing::placement;
 use arqon_spine_core::{
     clock,
@@ -24,10 +25,7 @@ use tokio::{
 };
 
 use super::{client::Client, errors::of_produce, gaps::partition_key, lock, order::Link, random_id};
-use crate::{
-    api::authorize,
-    ports::client::{budget::Reservation, requests::REQUEST_OVERHEAD_SIZE},
-};
+use crate::ports::client::{budget::Reservation, requests::REQUEST_OVERHEAD_SIZE};
 
 /// Bounds of the pause between two attempts to write a held batch, in milliseconds.
 const RETRY_MS_MIN: u32 = 10;

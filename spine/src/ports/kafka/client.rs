@@ -11,16 +11,14 @@ use arqon_kafka::{
     messages::{ShareGroupHeartbeatResponse, Uuid},
 };
 use arqon_proto::{Session, limits, wire};
+use arqon_spine_api::{Api, Credentials};
 use arqon_spine_cluster::{audit::Origin, routing::Router};
 use arqon_spine_core::{error::Error, state::truncated, tenants::ClientQuota};
 use arqon_spine_metadata::Topic;
 use prost::Message;
 
 use super::{KafkaPort, connection::Reply, frames::End, gaps::Gaps, order::Order, produce, work::ShareSession};
-use crate::{
-    api::{Api, Credentials},
-    ports::client::{budget::Share, requests::SMALL_SIZE_MAX},
-};
+use crate::ports::client::{budget::Share, requests::SMALL_SIZE_MAX};
 
 pub(super) struct Client {
     pub port: Arc<KafkaPort>,

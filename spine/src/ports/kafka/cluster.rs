@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, convert::identity, sync::Arc};
 
 use arqon_kafka::{Code, Refusal, RequestHeader, messages::*};
 use arqon_proto::{AUDIT_TOPIC, CONSUMER_TOPIC, Need, OPERATOR_TOPIC, TopicClass, Verb, wire};
+use arqon_spine_api::check_group_name;
 use arqon_spine_core::error::ErrorKind;
 use arqon_spine_metadata::Topic;
 use arqon_spine_partition::Partition;
@@ -16,7 +17,6 @@ use super::{
     topics::check_name,
     topology::Topology,
 };
-use crate::api::check_group_name;
 
 const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;

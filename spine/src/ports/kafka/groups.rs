@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use arqon_kafka::{Code, RequestHeader, consumer, messages::*};
 use arqon_proto::limits::KAFKA_PROTOCOL_COUNT_MAX;
 use arqon_proto::{Need, Session, TopicClass, Verb, limits, wire};
+use arqon_spine_api::{authorize, check_group_name};
 use arqon_spine_core::error::{ErrorKind, error};
 use arqon_spine_partition::{GroupCaller, GroupView};
 use bytes::Bytes;
@@ -14,7 +15,6 @@ use super::{
     deduplicate, random_id,
     topology::Topology,
 };
-use crate::api::{authorize, check_group_name};
 
 /// The topics that a group reads or has offsets for, or the name that stands in for them.
 fn topics_of(view: &GroupView) -> BTreeSet<&str> {

@@ -10,6 +10,7 @@ use std::{
 use arqon_kafka::{Code, Refusal, RequestHeader, messages::*};
 use arqon_proto::limits::KAFKA_SHARE_TOPIC_COUNT_MAX;
 use arqon_proto::{Need, TopicClass, check_tenant, check_topic, limits, wire};
+use arqon_spine_api::authorize;
 use arqon_spine_cluster::routing::leader_requests::RenewWorker;
 use arqon_spine_core::error::{Error, ErrorKind, invalid};
 use arqon_spine_metadata::Topic;
@@ -20,7 +21,6 @@ use super::{
     client::{Client, printable, uuid_of},
     deduplicate, fingerprint, lock,
 };
-use crate::api::authorize;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const SESSION_TIMEOUT: Duration = Duration::from_millis(limits::LEASE_MS_DEFAULT as u64);

@@ -9,6 +9,7 @@ use arqon_proto::{
     limits,
     wire::{self, metadata_command::Command, trim_topic_request::Before},
 };
+use arqon_spine_api::authorize;
 use arqon_spine_core::error::{Error, invalid, not_found};
 use arqon_spine_metadata::{KAFKA_SETTINGS_CONFLICT, REPLICATION_DEFAULT, Topic};
 
@@ -19,7 +20,6 @@ use super::{
     mirroring,
     settings::{self, NamedChange},
 };
-use crate::api::authorize;
 
 /// Kinds of resource.
 const TOPIC: i8 = 2;

@@ -8,13 +8,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use arqon_kafka::{Code, OutgoingBatch, Refusal, RequestHeader, headers, messages::*};
 use arqon_proto::{Batch, DecodeError, Term, limits, records, wire};
+use arqon_spine_api::WorkerConnection;
 use arqon_spine_core::error::{Error, ErrorKind};
 use arqon_spine_partition::{HeldLeases, Partition, PollKind, Receipt};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
 use super::{client::Client, connection::Reply, lock, random_id};
-use crate::api::WorkerConnection;
 
 /// Session epochs.
 const OPEN: i32 = 0;

@@ -4,10 +4,10 @@ use arqon_proto::{
     Need,
     wire::{self, frame::Body},
 };
+use arqon_spine_api::authorize;
 use arqon_spine_core::error::Error;
 
 use super::Shared;
-use crate::api::authorize;
 
 impl Shared {
     /// Makes the client refresh a results topic, if that is due.

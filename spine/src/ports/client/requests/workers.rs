@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Watch, limits, planted, wire, wire::frame::Body};
+use arqon_spine_api::authorize;
 use arqon_spine_core::{error::invalid, panics::catch_panic};
 use arqon_spine_partition::PollKind;
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use futures_util::{FutureExt, future::join};
 use tokio::time::sleep;
 
 use super::{Reply, Response, Shared, Ticket};
-use crate::{api::authorize, ports::client::budget::Reservation};
+use crate::ports::client::budget::Reservation;
 
 impl Shared {
     pub(super) async fn work(&self, mut request: wire::Work, kind: PollKind) -> Response {

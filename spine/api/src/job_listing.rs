@@ -1,0 +1,57 @@
+//! Listing jobs and reading their logs.
+
+use std::sync::Arc;
+
+use arqon_proto::{Need, Session, wire};
+use arqon_spine_cluster::routing::Router;
+use arqon_spine_core::error::Error;
+use arqon_spine_partition::Partition;
+
+use super::{authorize, pipelines::PipelineReader};
+
+/// Serves client requests for lists and logs of jobs.
+pub struct JobListingApi {
+    pub(super) router: Arc<Router>,
+}
+
+impl JobListingApi {
+    /// # Errors
+    /// AUTHORIZATION_DENIED; NOT_LEADER; VALIDATION_ERROR naming the field.
+    pub async fn list(&self, session: &Session, mut request: wire::ListJobs) -> Result<wire::JobList, Error> {
+        authorize(session, &request)?;
+        let partition = self.router.partition(session, &request.topic, request.partition)?;
+        let may_read = may_read_output(session, &partition);
+        if !request.filter.is_empty() || (request.key.is_some() && !may_read) {
+            authorize(session, &Need::Read(&request.topic))?;
+        }
+        let follows = request.pipelines || request.final_outcomes || !request.final_states.is_empty();
+        let reader = PipelineReader::new(&self.router, session).filter(|_| follows);
+        request.final_outcomes &= reader.is_some() && !request.outcomes.is_empty();
+        let mut page = partition.query_jobs(&request)?.page().await?;
+        if let Some(reader) = reader {
+            reader.complete(&request, &mut page).await;
+        }
+        for job in page.jobs.iter_mut().filter(|_| !may_read) {
+            job.key.clear();
+            job.result.iter_mut().for_each(|result| result.error.clear());
+        }
+        Ok(page)
+    }
+
+    /// # Errors
+    /// AUTHORIZATION_DENIED; NOT_LEADER; OFFSET_OUT_OF_RANGE if there is no such job.
+    pub async fn read_log(&self, session: &Session, request: wire::ReadJobLog) -> Result<wire::JobLog, Error> {
+        authorize(session, &request)?;
+        let partition = self.router.partition(session, &request.topic, request.partition)?;
+        if !may_read_output(session, &partition) {
+            authorize(session, &Need::Read(&request.topic))?;
+        }
+        partition.read_job_log(&request).await
+    }
+}
+
+/// Keys, errors and logs are shown to a client that may read the jobs or their results.
+fn may_read_output(session: &Session, jobs: &Partition) -> bool {
+    let config = jobs.topic();
+    [&config.name, &config.results_topic].into_iter().any(|topic| Need::Read(topic).is_met_by(session))
+}
