@@ -131,39 +131,41 @@ impl AuditLog {
         }
     }
 
-    /// Returns whether the record is pending.
-    async fn spawn(
+    /// Returns whether the record is pending. The future is boxed so that it is compiled once for all operations.
+    fn spawn(
         self: Arc<Self>,
         session: Arc<Session>,
         origin: Origin,
         change: Change,
         operation: BoxFuture<'static, Result<(), Error>>,
-    ) -> Result<bool, Error> {
-        let permit = self.running.clone().try_acquire_owned();
-        let class = change.class;
-        if !matches!(class, Class::Repair | Class::Stop) && (permit.is_err() || self.writer.is_full()) {
-            let message =
-                "too many changes wait for the audit topic, so this one was not made; see `arqon cluster status`";
-            return Err(error(ErrorKind::Overloaded, message).retry_after(RETRY_AFTER_MS));
-        }
-        let task = tokio::spawn(async move {
-            let mut is_closing = self.is_closing.subscribe();
-            let status = tokio::select! {
-                biased;
-                status = operation => status,
-                _ = is_closing.wait_for(|is_closing| *is_closing) => Err(interrupted()),
-            };
-            let outcome = Outcome::of(&status);
-            if !self.budgets().admit(&session, class, outcome, Instant::now()) {
-                return false;
+    ) -> BoxFuture<'static, Result<bool, Error>> {
+        Box::pin(async move {
+            let permit = self.running.clone().try_acquire_owned();
+            let class = change.class;
+            if !matches!(class, Class::Repair | Class::Stop) && (permit.is_err() || self.writer.is_full()) {
+                let message =
+                    "too many changes wait for the audit topic, so this one was not made; see `arqon cluster status`";
+                return Err(error(ErrorKind::Overloaded, message).retry_after(RETRY_AFTER_MS));
             }
-            let record = AuditRecord::of_change(&session, origin, change, status);
-            let is_stored =
-                self.store(record, if class == Class::Stop { STOP_STORE_TIMEOUT } else { STORE_TIMEOUT }).await;
-            drop(permit);
-            !is_stored
-        });
-        task.await.map_err(|_| interrupted())
+            let task = tokio::spawn(async move {
+                let mut is_closing = self.is_closing.subscribe();
+                let status = tokio::select! {
+                    biased;
+                    status = operation => status,
+                    _ = is_closing.wait_for(|is_closing| *is_closing) => Err(interrupted()),
+                };
+                let outcome = Outcome::of(&status);
+                if !self.budgets().admit(&session, class, outcome, Instant::now()) {
+                    return false;
+                }
+                let record = AuditRecord::of_change(&session, origin, change, status);
+                let is_stored =
+                    self.store(record, if class == Class::Stop { STOP_STORE_TIMEOUT } else { STORE_TIMEOUT }).await;
+                drop(permit);
+                !is_stored
+            });
+            task.await.map_err(|_| interrupted())
+        })
     }
 
     fn budgets(&self) -> MutexGuard<'_, Budgets> {

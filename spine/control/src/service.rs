@@ -1,6 +1,6 @@
 //! Maps each gRPC method to its operation in `arqon_spine_api`, and errors to gRPC status codes.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use arqon_proto::{
     Session, code_name,
@@ -15,7 +15,7 @@ use arqon_spine_core::error::Error;
 use futures_util::future::BoxFuture;
 use tonic::{
     Code, Request, Response, Status,
-    metadata::{Ascii, MetadataValue},
+    metadata::{Ascii, MetadataMap, MetadataValue},
 };
 
 /// Which field of the request is wrong.
@@ -70,18 +70,30 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// Verifies the bearer token, and returns the caller's session and the request message.
-    async fn authenticate<T>(&self, request: Request<T>) -> Result<(Session, T), Status> {
-        let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
+    /// Checks that this node may serve `method`, and returns the caller's session. The future is boxed and not generic, so
+    /// that it is compiled once for all methods.
+    fn admit<'a>(
+        &'a self,
+        method: &'a str,
+        headers: &'a MetadataMap,
+        client: Option<IpAddr>,
+    ) -> BoxFuture<'a, Result<Session, Status>> {
+        Box::pin(async move {
+            self.require_usable_metadata(method).await?;
+            self.authenticate(headers, client).await
+        })
+    }
+
+    /// Verifies the bearer token.
+    async fn authenticate(&self, headers: &MetadataMap, client: Option<IpAddr>) -> Result<Session, Status> {
+        let header = headers.get("authorization").and_then(|value| value.to_str().ok());
         let token =
             header.and_then(|value| value.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let session =
-            self.identity.authenticate(token.map_or("", |(_, token)| token.trim())).await.map_err(|error| {
-                let client = request.remote_addr().map(|address| address.ip().to_string()).unwrap_or_default();
-                tracing::warn!(client, reason = error.to_string(), "client rejected");
-                status(self.api.topics.router.token_error(error))
-            })?;
-        Ok((session, request.into_inner()))
+        self.identity.authenticate(token.map_or("", |(_, token)| token.trim())).await.map_err(|error| {
+            let client = client.map(|address| address.to_string()).unwrap_or_default();
+            tracing::warn!(client, reason = error.to_string(), "client rejected");
+            status(self.api.topics.router.token_error(error))
+        })
     }
 
     /// The status of the cluster is served from any metadata, because it explains what is wrong.
@@ -168,8 +180,8 @@ macro_rules! service {
         impl control_server::Control for Control {$($(
             async fn $method(&self, request: Request<wire::$request>) -> Result<Response<wire::$response>, Status> {
                 let origin = Origin { client: request.remote_addr().map(|address| address.ip()), shield: None };
-                self.require_usable_metadata(stringify!($method)).await?;
-                let (session, request) = self.authenticate(request).await?;
+                let session = self.admit(stringify!($method), request.metadata(), origin.client).await?;
+                let request = request.into_inner();
                 let change = self.api.audit.log.change_in_call(stringify!($request), &request);
                 let api = self.api.clone();
                 let session = Arc::new(session);
