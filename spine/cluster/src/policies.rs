@@ -1,4 +1,4 @@
-//! Evaluates policies on batches for the partitions led here. `api/policies.rs` manages the policies themselves.
+//! Evaluates policies on batches for the partitions led here. The API manages the policies themselves.
 
 mod verdicts;
 

@@ -1,4 +1,4 @@
-//! Maps each request frame that needs no flow control to its operation in `api/`.
+//! Maps each request frame that needs no flow control to its operation in `arqon_spine_api`.
 //!
 //! `Produce`, `Complete`, `Fetch`, `Work`, `WatchWork` and `DescribeTopic` are handled in `requests.rs` and never get here.
 
