@@ -69,7 +69,28 @@ pub(super) struct Control {
     pub identity: Arc<Identity>,
 }
 
+/// Starts an operation of the API.
+type Start<Q, T> = fn(Arc<Api>, Arc<Session>, Q) -> BoxFuture<'static, Result<Response<T>, Error>>;
+
 impl Control {
+    /// Serves one call of `method`, whose request is a message of the type `request_name`.
+    fn serve<Q: prost::Message + 'static, T: Send + 'static>(
+        &self,
+        method: &'static str,
+        request_name: &'static str,
+        request: Request<Q>,
+        start: Start<Q, T>,
+    ) -> BoxFuture<'_, Result<Response<T>, Status>> {
+        Box::pin(async move {
+            let origin = Origin { client: request.remote_addr().map(|address| address.ip()), shield: None };
+            let session = Arc::new(self.admit(method, request.metadata(), origin.client).await?);
+            let request = request.into_inner();
+            let change = self.api.audit.log.change_in_call(request_name, &request);
+            let operation = start(self.api.clone(), session.clone(), request);
+            self.run((session, origin), change, operation).await
+        })
+    }
+
     /// Checks that this node may serve `method`, and returns the caller's session. The future is boxed and not generic, so
     /// that it is compiled once for all methods.
     fn admit<'a>(
@@ -176,18 +197,18 @@ macro_rules! service {
     ($($respond:path {
         $($method:ident($request:ident) -> $response:ident = $subject:ident.$operation:ident $(.$wait:tt)?;)*
     })*) => {
-        #[tonic::async_trait]
+        // Without `async_trait`, which would make the compiler check the future of `serve` again for each method.
         impl control_server::Control for Control {$($(
-            async fn $method(&self, request: Request<wire::$request>) -> Result<Response<wire::$response>, Status> {
-                let origin = Origin { client: request.remote_addr().map(|address| address.ip()), shield: None };
-                let session = self.admit(stringify!($method), request.metadata(), origin.client).await?;
-                let request = request.into_inner();
-                let change = self.api.audit.log.change_in_call(stringify!($request), &request);
-                let api = self.api.clone();
-                let session = Arc::new(session);
-                let caller = (session.clone(), origin);
-                let operation = async move { api.$subject.$operation(&session, request)$(.$wait)?.map($respond) };
-                self.run(caller, change, Box::pin(operation)).await
+            fn $method<'a: 'future, 'future>(
+                &'a self,
+                request: Request<wire::$request>,
+            ) -> BoxFuture<'future, Result<Response<wire::$response>, Status>>
+            where
+                Self: 'future,
+            {
+                self.serve(stringify!($method), stringify!($request), request, |api, session, request| {
+                    Box::pin(async move { api.$subject.$operation(&session, request)$(.$wait)?.map($respond) })
+                })
             }
         )*)*}
     };
