@@ -10,6 +10,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
@@ -57,7 +58,7 @@ impl Process {
     pub fn spawn(name: &str, args: &[impl AsRef<OsStr>], log: &Path) -> Result<Self, Failure> {
         let failed = |error: io::Error| Failure::failed(format!("cannot start {name}: {error}"));
         let stderr = open_log(log).map_err(failed)?;
-        let program = std::env::current_exe().map_err(failed)?;
+        let program = own_program().map_err(failed)?;
         let mut child = Command::new(program)
             .arg("--parent-pid")
             .arg(std::process::id().to_string())
@@ -160,6 +161,13 @@ impl Process {
             None => Failure::failed(format!("{} {problem} (log: {log})", self.name)),
         }
     }
+}
+
+/// The path of this binary. It is remembered, because the kernel reports another once an upgrade has replaced the file.
+pub fn own_program() -> io::Result<&'static Path> {
+    static PATH: OnceLock<PathBuf> = OnceLock::new();
+    let path = std::env::current_exe()?;
+    Ok(PATH.get_or_init(|| path))
 }
 
 fn open_log(path: &Path) -> io::Result<File> {

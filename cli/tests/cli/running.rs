@@ -156,7 +156,12 @@ impl Cluster {
     }
 
     fn up(node_count: u32, data: &Path) -> Self {
-        let mut command = arqon(&["up", "--json", "--nodes", &node_count.to_string(), "--data"]);
+        Self::up_with(arqon(&[]), node_count, data)
+    }
+
+    /// `command` is an `arqon` binary without arguments.
+    pub fn up_with(mut command: Command, node_count: u32, data: &Path) -> Self {
+        command.args(["up", "--json", "--nodes", &node_count.to_string(), "--data"]);
         let mut child = command.arg(data).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();

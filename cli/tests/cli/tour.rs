@@ -1,9 +1,10 @@
 //! The tour in docs/start.md, and what happens to processes and data after a stop or a crash.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use crate::running::{Cluster, arqon, documents, eventually, fail, is_running, succeed};
+use crate::running::{Cluster, arqon, documents, eventually, fail, is_running, prepare, run, succeed};
 
 #[test]
 fn events_and_jobs_survive_a_restart() {
@@ -183,6 +184,26 @@ fn a_killed_quorum_is_restarted() {
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
     }
     succeed(&mut cluster.arqon(&["publish", "a.events"]), b"still here\n");
+    cluster.stop();
+}
+
+/// pip, Cargo and dpkg replace the file of a running binary.
+#[test]
+fn a_node_is_restarted_after_the_binary_was_replaced() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let program = folder.path().join("arqon");
+    let install = || std::fs::hard_link(env!("CARGO_BIN_EXE_arqon"), &program).unwrap();
+    install();
+    let data = folder.path().join("bus");
+    prepare(1, &data);
+    let cluster = Cluster::up_with(Command::new(&program), 1, &data);
+    succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
+    std::fs::remove_file(&program).unwrap();
+    install();
+    let pid = rustix::process::Pid::from_raw(cluster.pids()[0]).unwrap();
+    rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
+    let publish = || run(&mut cluster.arqon(&["publish", "a.events"]), b"still here\n").status.success();
+    eventually("the node serves again", Duration::from_secs(60), publish);
     cluster.stop();
 }
 

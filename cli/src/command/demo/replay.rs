@@ -40,7 +40,7 @@ impl Environment<'_> {
     /// Prints and runs an `arqon` command, and returns its exit code.
     async fn run(&self, args: &[&str]) -> Result<i32, Failure> {
         self.report(format_args!("\n$ arqon {}", args.join(" ")))?;
-        let program = std::env::current_exe().map_err(Failure::failed)?;
+        let program = crate::local_cluster::own_program().map_err(Failure::failed)?;
         let layout = self.cluster.layout();
         let (out, errors) =
             if self.is_silent { (Stdio::null(), Stdio::null()) } else { (Stdio::inherit(), Stdio::inherit()) };
