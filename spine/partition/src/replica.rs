@@ -28,7 +28,7 @@ use super::{
     canary::CanaryCounters,
     deletions::Deletions,
     depths::Depths,
-    error::{NEW_LEADER_RETRY_MS, overloaded, unknown_outcome},
+    error::{DISK_RETRY_MS, NEW_LEADER_RETRY_MS, overloaded, unknown_outcome},
     queue::FedJobs,
     settings::Settings,
 };
@@ -398,6 +398,12 @@ impl Replica {
                 format_args!("offsets {first} to {last} of {} do not match their checksum on this node", self.name()),
             )
             .about(self.name()),
+            // The records are committed, so a later attempt or another leader can read them.
+            ReadError::Io(cause) => {
+                tracing::warn!(partition = self.name(), error = %cause, "reading the log failed");
+                let message = format_args!("this node cannot read {} from its disk: {cause}", self.name());
+                error(ErrorKind::Overloaded, message).retry_after(DISK_RETRY_MS)
+            }
             other => error(ErrorKind::Internal, format_args!("reading {} failed: {other}", self.name())),
         }
     }

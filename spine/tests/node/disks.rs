@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, io, time::Duration};
 
-use arqon_proto::wire;
+use arqon_proto::{limits, wire};
 use arqon_storage::{DiskSpace, Operation};
 use arqon_test_cluster::{Cluster, authorized, batch, fetch_from, until};
 use tokio::time::{Instant, timeout};
@@ -161,5 +161,28 @@ async fn a_node_with_a_failed_disk_reports_the_new_leader() {
         leader != failed && client.describe("events").await.unwrap().partitions[0].leader_node == leader as u64 + 1
     })
     .await;
+    cluster.shutdown().await;
+}
+
+/// Workers and consumers end at an error that they do not retry, although the records are intact.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_read_from_the_disk_can_be_retried() {
+    let cluster = Cluster::start_on_faulty_disks(1).await;
+    cluster.disks[0].set_space(Some(ENOUGH));
+    cluster.create(0, "events", 1).await.unwrap();
+    until("writes succeed", async || write(&cluster).await.is_ok()).await;
+    // These push the first event out of the cache of recent entries.
+    let mut client = cluster.connect(0, &cluster.admin()).await;
+    let payload = "x".repeat(limits::PAYLOAD_SIZE_MAX);
+    for _ in 0..limits::RECENT_SIZE_MAX / payload.len() + 2 {
+        client.produce("events", 0, batch(&[&payload])).await.unwrap();
+    }
+
+    cluster.disks[0].fail(Operation::Read, 0, io::ErrorKind::Other);
+    let error = client.fetch(fetch_from("events", 0)).await.map(drop).unwrap_err();
+    assert_eq!(error.code(), ErrorCode::Overloaded, "{error:?}");
+    assert!(error.message.contains("cannot read") && error.retry_after_ms > 0, "{error:?}");
+    cluster.disks[0].heal();
+    assert!(!client.fetch(fetch_from("events", 0)).await.unwrap().is_empty());
     cluster.shutdown().await;
 }
