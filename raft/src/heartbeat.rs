@@ -18,7 +18,7 @@
 //!
 //! None of this affects safety. A coalesced heartbeat changes no Raft state: it only keeps the timer disabled and votes
 //! from being granted while the leader is alive. It is sent only while openraft reports that it is the leader, has not
-//! stopped, and sends the heartbeats that are triggered.
+//! stopped, and either sends the heartbeats that are triggered or completes appends.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -53,7 +53,7 @@ use crate::{
 const ROUND_MS: u64 = 50;
 /// Rounds between coalesced heartbeats.
 const HEARTBEAT_ROUND_COUNT: u64 = HEARTBEAT_MS / ROUND_MS;
-/// A group is left out of coalesced heartbeats if openraft has sent none of its own for this long.
+/// A group is left out of coalesced heartbeats if openraft has sent none of its own, and completed no append, for this long.
 const OPENRAFT_HEARTBEAT_AGE_MS_MAX: u64 = 3 * PROBE_MS;
 /// Maximum silence counted per round, so that a local pause is not mistaken for leader failure.
 const ROUND_MS_MAX: u64 = 500;

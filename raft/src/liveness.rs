@@ -39,7 +39,7 @@ pub(crate) struct Liveness {
     pub may_campaign: AtomicBool,
     /// When this replica was last due to start a pre-vote.
     pub campaigned_ms: AtomicU64,
-    /// When openraft last sent a heartbeat of its own, or an idle group skipped one.
+    /// When openraft last sent a heartbeat of its own or completed an append, or an idle group skipped a heartbeat.
     pub openraft_heartbeat_sent_ms: AtomicU64,
     /// When an openraft heartbeat was last triggered or skipped.
     pub openraft_heartbeat_triggered_ms: AtomicU64,
@@ -79,7 +79,7 @@ impl Liveness {
         }
     }
 
-    /// Records that openraft has sent a heartbeat.
+    /// Records that openraft has sent a heartbeat, or that a follower has accepted an append, for which openraft skips one.
     pub(crate) fn record_openraft_heartbeat(&self) {
         self.openraft_heartbeat_sent_ms.store(self.clock.now_ms(), Relaxed);
     }

@@ -226,6 +226,9 @@ impl Client {
     /// Detects a follower that has lost acknowledged entries, and sends it a heartbeat, from which it learns that.
     /// openraft would repeat the append forever, and sends no heartbeats to a follower that replies to appends.
     fn check_progress(&self, vote: Vote, result: &AppendResult<TypeConfig>) -> Rpc<()> {
+        if result.is_ok() {
+            self.liveness.record_openraft_heartbeat();
+        }
         match result {
             Ok(Some(matching)) => _ = self.acknowledged_end.fetch_max(matching.index() + 1, Relaxed),
             Err(AppendError::Conflict { log_id: lost, .. }) if lost.index() < self.acknowledged_end.load(Relaxed) => {

@@ -245,6 +245,27 @@ async fn idle_group_keeps_its_leader() {
     }
 }
 
+/// openraft sends no heartbeats while it appends. If the group then left the coalesced heartbeats, its followers would
+/// elect another leader as soon as the writes pause.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn busy_group_stays_in_the_coalesced_heartbeats() {
+    let mut cluster = Cluster::start(3).await;
+    let (_, leader) = cluster.leader().await;
+    // Longer than a group stays in them without a sign of life from openraft, plus the silence that is allowed below.
+    let checked_from = tokio::time::Instant::now() + Duration::from_secs(8);
+    let mut pace = tokio::time::interval(Duration::from_millis(20));
+    let writes = async {
+        // Only coalesced heartbeats end the silence.
+        while pace.tick().await < checked_from || leader.group.leader_silence() > Duration::from_secs(1) {
+            cluster.publish(1).await;
+        }
+    };
+    timeout(TIMEOUT, writes).await.expect("a coalesced heartbeat during the writes");
+    for id in 1..=3 {
+        cluster.stop(id).await;
+    }
+}
+
 /// openraft rejects proposals if no quorum has responded for a second, which is the case after a second of idleness.
 /// The proposal must then trigger a heartbeat itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
