@@ -14,6 +14,8 @@ use super::{Listing, authorize, listing::has_current_metadata};
 
 /// Timeout for asking other nodes whether they have seen a token.
 const SEEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The end of the year 9999 in seconds since 1970, which every client can convert to a date.
+const UNTIL_MAX: u64 = 253_402_300_799;
 
 /// The result of revoking tokens.
 pub struct Revoked {
@@ -37,13 +39,12 @@ impl TokenApi {
         self.router.metadata.require_bootstrapped().await?;
         let now_ms = self.health.now_ms();
         let now = self.health.now_seconds();
-        let longest = now + REVOCATION_SECONDS_MAX;
         let revocation = wire::Revocation {
             tenant: tenant_of(session, request.tenant)?,
             id: request.id,
             subject: request.subject,
             before: if request.before == 0 { now } else { request.before },
-            until: if request.until == 0 { longest } else { request.until.min(longest) },
+            until: if request.until == 0 { now + REVOCATION_SECONDS_MAX } else { request.until.min(UNTIL_MAX) },
             revoked_by: session.subject.chars().take(100).collect(),
             time_ms: now_ms,
         };

@@ -4,7 +4,7 @@ use std::io;
 
 use arqon_proto::{Claims, wire};
 use arqon_storage::Operation;
-use arqon_test_cluster::{Client, Cluster, TIMEOUT, authorized, until};
+use arqon_test_cluster::{Client, Cluster, TIMEOUT, authorized, now_seconds, until};
 use tokio::time::timeout;
 use tonic::Code;
 use wire::{ErrorCode, frame::Body};
@@ -61,6 +61,22 @@ async fn revoking_a_subject_that_no_node_has_seen_gives_a_warning() {
         let response = cluster.control(0).await.revoke_tokens(request).await.unwrap();
         assert_eq!(response.metadata().contains_key("arqonbus-warning"), warns, "{subject}");
     }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_is_kept_until_its_tokens_expire() {
+    let cluster = Cluster::start(1).await;
+    let mut control = cluster.control(0).await;
+    let in_two_years = now_seconds() + 731 * 24 * 3_600;
+    for (subject, until) in [("ada", in_two_years), ("bob", u64::MAX)] {
+        let request = wire::RevokeTokensRequest { until, ..by_subject(subject, "") };
+        control.revoke_tokens(authorized(request, &cluster.admin())).await.unwrap();
+    }
+    let request = authorized(wire::ListRevocationsRequest::default(), &cluster.admin());
+    let listed = control.list_revocations(request).await.unwrap().into_inner().revocations;
+    let end_of_9999 = 253_402_300_799;
+    assert_eq!(Vec::from_iter(listed.iter().map(|revocation| revocation.until)), [in_two_years, end_of_9999]);
     cluster.shutdown().await;
 }
 

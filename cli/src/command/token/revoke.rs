@@ -123,6 +123,14 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     if let Some(warning) = &warning {
         eprintln!("arqon: warning: revoking {} may have no effect: {warning}", args.selector.description());
     }
+    // A node of 0.5.0 or earlier keeps a revocation for at most 366 days.
+    if revocation.until < seconds(args.expires) {
+        eprintln!(
+            "arqon: warning: this node keeps the revocation only until {}, and then the tokens work again; upgrade the \
+             nodes and repeat the command",
+            format_time(revocation.until * 1_000)
+        );
+    }
     if args.common.json {
         let mut document = document(&revocation);
         document["warning"] = warning.into();
