@@ -58,10 +58,13 @@ pub async fn sweep(
         }
     };
     let backups = archive.backups().await?;
-    let Some(cutoff_ms) = backups.last().and_then(|newest| newest.modified_ms.checked_sub(retention_ms)) else {
-        return Ok(0);
-    };
-    let Some(position) = backups.iter().rposition(|backup| backup.modified_ms <= cutoff_ms) else { return Ok(0) };
+    let newest_ms = backups.last().map_or(0, |newest| newest.modified_ms);
+    let Some(cutoff_ms) = newest_ms.checked_sub(retention_ms) else { return Ok(0) };
+    // A backup that was written under a slow clock looks old, and must not supersede the recent ones before it.
+    let is_recent = |modified_ms: u64| cutoff_ms < modified_ms && modified_ms <= newest_ms;
+    let before_recent = backups.iter().take_while(|backup| !is_recent(backup.modified_ms)).count();
+    let position = backups[..before_recent].iter().rposition(|backup| backup.modified_ms <= cutoff_ms);
+    let Some(position) = position else { return Ok(0) };
     let oldest = archive.backup(backups[position].number).await?;
     let written_ms = backups[position].modified_ms;
     if oldest.partitions.iter().any(|partition| partition.stale) {

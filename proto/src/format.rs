@@ -4,7 +4,7 @@
 //! format, so a new feature gets [`FORMAT_NEWEST`] until that format is released. A released row never changes.
 
 /// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
-pub const FORMAT_NEWEST: u32 = 18;
+pub const FORMAT_NEWEST: u32 = 19;
 
 macro_rules! features {
     ($($format:literal $name:ident $description:literal)*) => {
@@ -95,6 +95,9 @@ features! {
     18  ReplicationChanges "Changes of a topic's replication factor."
     18  QueueGrowth        "More partitions for a queue in use."
     18  TopicRestores      "Restores of single topics into a live cluster."
+    19  HeldTime           "Job ids, producers, schedules and provider keys survive a wrong clock."
+    19  OpenRevocations    "Revocations that last until a full list needs their slot."
+    19  PartitionRecovery  "Recovery of one partition from its surviving replica."
 }
 
 /// The constants that releases up to 0.4.0 exported.

@@ -64,11 +64,13 @@ pub enum Bug {
     /// A change of the settings is acknowledged for all nodes without asking them, and a node that has missed it keeps
     /// serving and deleting.
     OutdatedSettings,
+    /// A node ignores its saved time, so it deletes by a wrong clock as soon as it starts.
+    TimeNotHeld,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::AckBeforeFlush,
         Self::NoSharedFlush,
         Self::CutAtDamage,
@@ -92,6 +94,7 @@ impl Bug {
         Self::TombstoneDroppedEarly,
         Self::TrimPastBase,
         Self::OutdatedSettings,
+        Self::TimeNotHeld,
     ];
 
     /// As it is written in [`BUG_VARIABLE`].
@@ -121,6 +124,7 @@ impl Bug {
             Self::TombstoneDroppedEarly => "tombstone-dropped-early",
             Self::TrimPastBase => "trim-past-base",
             Self::OutdatedSettings => "outdated-settings",
+            Self::TimeNotHeld => "time-not-held",
         }
     }
 }

@@ -392,7 +392,7 @@ impl Group {
         self.halted().or_else(|| self.inner.log.poisoned()).or_else(|| stopped(&self.inner.raft))
     }
 
-    /// Why a panic has stopped the replica, if one has.
+    /// Why a panic or a diverged history has stopped the replica, if one has.
     #[must_use]
     pub fn halted(&self) -> Option<String> {
         self.inner.halt.reason()
@@ -402,6 +402,18 @@ impl Group {
     /// replicas elect a leader without it.
     pub fn halt(&self, activity: &str, payload: &(dyn Any + Send)) {
         self.inner.halt.set(activity, payload);
+    }
+
+    pub(crate) fn halt_diverged(&self, index: RaftIndex) {
+        self.inner.halt.set_diverged(index, self.inner.log.next_offset());
+    }
+
+    /// Whether other replicas may have the entries that are damaged here: some exist, and no repair has failed yet.
+    #[must_use]
+    pub fn may_be_repaired(&self) -> bool {
+        let registered = self.inner.repairs.registered(self.id());
+        self.inner.status.borrow().voters.len() > 1
+            && registered.is_some_and(|registered| registered.state().attempts.failed_count() == 0)
     }
 
     /// The write or sync failure that closed the local log for writing, if any. A process restart reopens the log.
@@ -425,7 +437,8 @@ impl Group {
     }
 
     /// The voters' nodes; two sets during joint consensus.
-    pub(crate) fn voter_nodes(&self) -> Vec<BTreeSet<NodeId>> {
+    #[must_use]
+    pub fn voter_nodes(&self) -> Vec<BTreeSet<NodeId>> {
         voter_nodes(self.inner.raft.server_metrics().borrow_watched().membership_config.membership())
     }
 

@@ -44,6 +44,7 @@ use crate::{
         framed::Body,
         outgoing::Outgoing,
         table::{Peer, PeerTable},
+        tls,
     },
     repair, server,
     shared::{ForwardHandler, Shared},
@@ -260,6 +261,18 @@ impl Host {
         self.shared.peers.relayed()
     }
 
+    /// The nodes that this one reaches without a relay.
+    #[must_use]
+    pub fn linked_peers(&self) -> Vec<u64> {
+        self.shared.peers.linked()
+    }
+
+    /// Why a new connection to `node` is rejected, if it is. Open connections are never verified again, so they hide that.
+    pub async fn trust_problem(&self, node: NodeId) -> Option<String> {
+        let dialled = self.shared.peers.get(node).probe.dial().await;
+        dialled.err().filter(tls::is_rejection).map(|error| error.to_string())
+    }
+
     /// While a node abstains, its replicas neither vote nor campaign, except in the metadata group and as sole voters.
     pub fn set_abstaining(&self, abstains: bool) {
         self.shared.abstains.store(abstains, Relaxed);
@@ -328,7 +341,7 @@ impl Host {
             };
             let liveness = Arc::new(Liveness::new(self.shared.clock, spec.first));
             let commit_delay_max = if spec.followers_act { Duration::ZERO } else { COMMIT_DELAY_MAX };
-            let network = Network::new(self.shared.clone(), group, liveness.clone(), commit_delay_max);
+            let network = Network::new(self.shared.clone(), log.clone(), liveness.clone(), commit_delay_max);
             let copy_limit = network.copy_limit.clone();
             let repairs = self.shared.repairs.clone();
             // Register for repair before openraft reads the log, since it may need damaged entries.

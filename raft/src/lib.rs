@@ -17,7 +17,7 @@
 //! | the node's entry point | `host`, `open_failures` |
 //! | node-wide tasks | `server`, `network`, `heartbeat`, `election`, `repair` |
 //! | node-wide state | `shared`, `group_table`, `peer` (with the peer table) |
-//! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `liveness` |
+//! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `divergence`, `liveness` |
 //! | batching and pacing | `commit_delay`, `apply_delay`, `coalesce`, `copy_limit` |
 //! | basics | `types`, `runtime`, `config`, `clock`, `blocking`, `supervisor`, `panic_guard` |
 //!
@@ -32,6 +32,7 @@ mod commit_delay;
 mod config;
 mod copy_limit;
 mod damage;
+mod divergence;
 mod election;
 mod group;
 mod group_table;
@@ -66,7 +67,7 @@ pub use host::{ForwardError, GroupSpec, Host, HostOptions, OpenError};
 pub use machine::{Readable, StateMachine};
 pub use membership::{MembersStep, WantedMembers};
 pub use offline::{OfflineReplica, Seed, Seeding};
-pub use panic_guard::{panic_message, unwind_poisoned};
+pub use panic_guard::{DIVERGED, panic_message, unwind_poisoned};
 pub use peer::PeerTls;
 pub use shared::ForwardHandler;
 pub use supervisor::Supervisor;

@@ -8,9 +8,10 @@ use std::{
 };
 
 use arqon_proto::{
-    GroupId, NodeId, limits, planted,
+    NodeId, limits, planted,
     wire::{self, PeerFrame, append_reply, peer_frame::Body as Message},
 };
+use arqon_storage::Log;
 use bytes::Bytes;
 use futures_util::{
     Stream, StreamExt,
@@ -32,12 +33,13 @@ use tokio::time::{Instant, sleep};
 use crate::{
     commit_delay::CommitDelay,
     copy_limit::CopyLimit,
+    divergence,
     liveness::Liveness,
     peer::{Failure, framed::Body, pipeline::Pipeline, table::Peer},
     repair,
     shared::Shared,
     types::{
-        ReplicaAt, Snapshot, TypeConfig, Vote, from_wire_log_id, from_wire_vote, into_batch, wire_log_id,
+        ReplicaAt, Snapshot, TypeConfig, Vote, from_wire_log_id, from_wire_vote, into_batch, position, wire_log_id,
         wire_membership, wire_vote,
     },
 };
@@ -59,7 +61,7 @@ static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
 /// Creates clients for one group's replicas.
 pub(crate) struct Network {
     shared: Arc<Shared>,
-    group: u64,
+    log: Log,
     liveness: Arc<Liveness>,
     /// Maximum delay before followers are notified of a commit.
     commit_delay_max: Duration,
@@ -67,13 +69,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(
-        shared: Arc<Shared>,
-        group: GroupId,
-        liveness: Arc<Liveness>,
-        commit_delay_max: Duration,
-    ) -> Self {
-        Self { shared, group: group.0, liveness, commit_delay_max, copy_limit: Arc::default() }
+    pub(crate) fn new(shared: Arc<Shared>, log: Log, liveness: Arc<Liveness>, commit_delay_max: Duration) -> Self {
+        Self { shared, log, liveness, commit_delay_max, copy_limit: Arc::default() }
     }
 
     fn client(&self, target: u64, at: ReplicaAt, sends_heartbeats: bool) -> Client {
@@ -84,7 +81,7 @@ impl Network {
         let acknowledged_end = AtomicU64::new(0);
         Client {
             shared,
-            group: self.group,
+            log: self.log.clone(),
             target,
             peer,
             liveness,
@@ -112,7 +109,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Client for one replica of one group.
 pub(crate) struct Client {
     shared: Arc<Shared>,
-    group: u64,
+    log: Log,
     target: u64,
     peer: Arc<Peer>,
     liveness: Arc<Liveness>,
@@ -129,7 +126,8 @@ struct Reason(String);
 
 impl Client {
     fn frame(&self, message: Message, session: u64) -> PeerFrame {
-        PeerFrame { request_id: 0, group: self.group, target_replica: self.target, session, body: Some(message) }
+        let group = self.log.group().0;
+        PeerFrame { request_id: 0, group, target_replica: self.target, session, body: Some(message) }
     }
 
     fn rpc_error(&self, failure: &Failure, what: RPCTypes, rpc_timeout: Duration) -> RPCError<TypeConfig> {
@@ -219,7 +217,7 @@ impl Client {
     ) -> Rpc<AppendResult<TypeConfig>> {
         let rpc = input.next().await.ok_or_else(|| unexpected("a stream without a heartbeat"))?;
         self.liveness.record_openraft_heartbeat();
-        let (message, _) = append_frame(rpc);
+        let (message, _) = append_frame(rpc, None);
         append_result(self.control(message, RPCTypes::AppendEntries).await?)
     }
 
@@ -235,7 +233,7 @@ impl Client {
                 let heartbeat =
                     AppendEntriesRequest { vote, prev_log_id: Some(*lost), entries: Vec::new(), leader_commit: None };
                 let peer = self.peer.clone();
-                let frame = self.frame(append_frame(heartbeat).0, 0);
+                let frame = self.frame(append_frame(heartbeat, None).0, 0);
                 tokio::spawn(async move { peer.control.call(frame, Body::EMPTY, CONTROL_TIMEOUT).await.is_ok() });
                 let reason = Reason(format!("the follower has lost the acknowledged entry {}", lost.index()));
                 return Err(RPCError::Unreachable(Unreachable::new(&reason)));
@@ -250,12 +248,13 @@ fn unexpected(what: &'static str) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&io::Error::other(Failure::Protocol(what))))
 }
 
-fn append_frame(rpc: AppendEntriesRequest<TypeConfig>) -> (Message, Body) {
+fn append_frame(rpc: AppendEntriesRequest<TypeConfig>, prev_digest: Option<u64>) -> (Message, Body) {
     let append = wire::AppendEntries {
         vote: Some(wire_vote(&rpc.vote)),
         prev: rpc.prev_log_id.as_ref().map(wire_log_id),
         leader_commit: rpc.leader_commit.as_ref().map(wire_log_id),
         entry_count: rpc.entries.len() as u32,
+        prev_digest,
     };
     (Message::Append(append), Body::Batches(rpc.entries.into_iter().map(into_batch).collect()))
 }
@@ -318,7 +317,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
             } else if this.copy_limit.applies_to(this.target) {
                 this.copy_limit.wait(&this.shared.copy_budget, vote.leader_id.term, this.target, &rpc.entries).await;
             }
-            let (message, body) = append_frame(rpc);
+            let unverified = rpc.prev_log_id.filter(|_| this.acknowledged_end.load(Relaxed) == 0);
+            let prev_digest = unverified.and_then(|prev| divergence::digest(&this.log, position(&prev)));
+            let (message, body) = append_frame(rpc, prev_digest);
             (vote, this.peer.bulk.submit(this.frame(message, session), body).await)
         });
         let responses = Pipeline::new(Box::pin(sent), PIPELINE_DEPTH, APPEND_TIMEOUT)
@@ -359,7 +360,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         if snapshot.snapshot.is_empty() {
             // Only another leader can help this follower.
-            repair::resign(&self.shared, GroupId(self.group)).await;
+            repair::resign(&self.shared, self.log.group()).await;
             let reason = Reason("the retention checkpoint is lost on this node".to_owned());
             return Err(RPCError::Unreachable(Unreachable::new(&reason)).into());
         }

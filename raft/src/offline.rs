@@ -99,8 +99,17 @@ impl OfflineReplica {
         replica: ReplicaId,
         machine: Box<dyn StateMachine>,
     ) -> Result<Self, OpenError> {
+        Self::of(store.open_log(group, replica)?.0, machine)
+    }
+
+    /// As [`Self::open`], for an open log on which Raft has stopped.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn of(log: Log, machine: Box<dyn StateMachine>) -> Result<Self, OpenError> {
+        let group = log.group();
+        let replica = log.replica();
         let io = |source| OpenError::Io { what: format!("replica {replica} of group {group}"), source };
-        let (log, _) = store.open_log(group, replica)?;
         let (readable, _) = watch::channel(crate::machine::Readable::default());
         let mut machine =
             Machine::open(machine, log.clone(), InstalledSlot::default(), readable, HaltState::new(group))

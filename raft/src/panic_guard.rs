@@ -1,4 +1,4 @@
-//! Confines a panic to the replica in which it happened.
+//! Confines a panic to the replica in which it happened. A replica whose history differs halts in the same way.
 //!
 //! A halted replica applies nothing, writes no checkpoint and takes no part in its group until the process restarts.
 //! Its log is untouched, so the restart applies the same entries again and none is ever skipped.
@@ -10,11 +10,14 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
 
-use arqon_proto::GroupId;
+use arqon_proto::{GroupId, Offset, RaftIndex};
 use tokio::sync::watch;
 
 /// The reason while the panic that poisoned the state's lock has not been reported yet.
 const POISONED: &str = "panic while the state was locked";
+
+/// How the reason begins if the replica has halted because of `divergence.rs`.
+pub const DIVERGED: &str = "its history has diverged";
 
 /// The payload of [`unwind_poisoned`].
 struct Poisoned;
@@ -70,6 +73,17 @@ impl HaltState {
         });
         if is_recorded {
             tracing::error!(group = self.group.0, panic = panic_message(payload), "replica stopped: {reason}");
+        }
+    }
+
+    /// Halts the replica because its committed entries differ from the leader's. Its events end at `end`.
+    pub(crate) fn set_diverged(&self, index: RaftIndex, end: Offset) {
+        let reason = format!(
+            "{DIVERGED}: the leader contradicts the committed entry {index}, so the other replicas may have lost \
+             acknowledged events, up to offset {end}"
+        );
+        if self.reason.send_if_modified(|known| known.is_none() && known.replace(reason.clone()).is_none()) {
+            tracing::error!(group = self.group.0, "replica stopped: {reason}");
         }
     }
 

@@ -19,6 +19,8 @@ use tokio::{
 
 use crate::{
     coalesce::Coalescer,
+    divergence,
+    group::Group,
     heartbeat,
     peer::{
         Dialler,
@@ -237,7 +239,14 @@ impl Connection {
     ) -> io::Result<()> {
         let size = body.len();
         let mut request = append_request(append, body)?;
-        match (self.shared.groups.get(group, replica), storage_full(&self.shared, &request)) {
+        let group = self.shared.groups.get(group, replica);
+        if let Ok(group) = &group
+            && let Some(index) = divergence::find(group.log(), &request, append.prev_digest)
+        {
+            group.halt_diverged(index);
+        }
+        let halted = group.as_ref().ok().and_then(Group::halted).map(|reason| error_message(Code::Stopped, reason));
+        match (group, halted.or_else(|| storage_full(&self.shared, &request))) {
             (Err(error), _) => self.respond(request_id, Message::Error(error)),
             (_, Some(rejection)) => self.respond(request_id, rejection),
             (Ok(group), None) => {

@@ -42,6 +42,8 @@ pub(crate) const IDENTITY_FILE: &str = "identity";
 pub(crate) const PLACED_FILE: &str = "placed";
 /// Stores the operator stops that this node has yet to see committed.
 pub(crate) const STOPS_FILE: &str = "stops";
+/// Stores the time by which this node deletes data.
+pub(crate) const TIME_FILE: &str = "time";
 pub(crate) const LOCK_FILE: &str = "lock";
 pub(crate) const LOGS_DIR: &str = "logs";
 /// Files of purged segments; see [`pool`](crate::pool).
@@ -65,6 +67,7 @@ pub(crate) enum BlockType {
     Index,
     Placed,
     Stops,
+    Time,
 }
 
 impl BlockType {
@@ -79,6 +82,7 @@ impl BlockType {
             Self::Index => *b"INDX",
             Self::Placed => *b"PLAC",
             Self::Stops => *b"STOP",
+            Self::Time => *b"TIME",
         }
     }
 
@@ -93,6 +97,7 @@ impl BlockType {
             Self::Index => "segment index",
             Self::Placed => "placed replicas",
             Self::Stops => "pending stops",
+            Self::Time => "held time",
         }
     }
 }

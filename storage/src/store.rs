@@ -21,7 +21,7 @@ use crate::error::OpenError;
 use crate::flush::encode_vote;
 use crate::layout::{
     BlockType, IDENTITY_FILE, INCOMPLETE_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR,
-    STOPS_FILE, VOTE_FILE, decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
+    STOPS_FILE, TIME_FILE, VOTE_FILE, decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
 };
 use crate::log::{Log, wait};
 use crate::metrics::Metrics;
@@ -34,7 +34,8 @@ use crate::state::queue::{Done, Op};
 
 /// Largest identity file, in bytes.
 const IDENTITY_SIZE_MAX: usize = 64 << 10;
-const STOPS_SIZE_MAX: usize = 64 << 20;
+/// Largest file of pending stops or of the held time.
+const VALUE_SIZE_MAX: usize = 64 << 20;
 const PLACED_SIZE_MAX: usize = 4 << 10;
 
 /// An open data directory. Clones share it; it closes with the last clone and the last
@@ -230,13 +231,7 @@ impl Store {
     /// # Errors
     /// `InvalidData` if the file is damaged, or the disk failed.
     pub fn pending_stops(&self) -> io::Result<Vec<u8>> {
-        let bytes = match disk::read_all(self.handle.engine.disk.as_ref(), STOPS_FILE, STOPS_SIZE_MAX) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            read => read?,
-        };
-        let payload =
-            unseal(BlockType::Stops, &bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        Ok(payload.to_vec())
+        self.read_value(BlockType::Stops, STOPS_FILE)
     }
 
     /// Stores the encoded emergency stops that no log has yet. Durable on return.
@@ -244,9 +239,37 @@ impl Store {
     /// # Errors
     /// The disk failed.
     pub fn set_pending_stops(&self, stops: &[u8]) -> io::Result<()> {
+        self.write_value(BlockType::Stops, STOPS_FILE, stops)
+    }
+
+    /// The last value passed to [`Store::set_held_time`]; empty if it was never called.
+    ///
+    /// # Errors
+    /// `InvalidData` if the file is damaged, or the disk failed.
+    pub fn held_time(&self) -> io::Result<Vec<u8>> {
+        self.read_value(BlockType::Time, TIME_FILE)
+    }
+
+    /// Stores the encoded time by which the node deletes data. Durable on return.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn set_held_time(&self, time: &[u8]) -> io::Result<()> {
+        self.write_value(BlockType::Time, TIME_FILE, time)
+    }
+
+    fn read_value(&self, block: BlockType, file: &str) -> io::Result<Vec<u8>> {
+        let bytes = match disk::read_all(self.handle.engine.disk.as_ref(), file, VALUE_SIZE_MAX) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            read => read?,
+        };
+        let payload = unseal(block, &bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        Ok(payload.to_vec())
+    }
+
+    fn write_value(&self, block: BlockType, file: &str, value: &[u8]) -> io::Result<()> {
         let _change = self.begin_change()?;
-        let bytes = seal(BlockType::Stops, stops);
-        disk::replace(self.handle.engine.disk.as_ref(), ".", STOPS_FILE, bytes, disk::STORE_POINTS)
+        disk::replace(self.handle.engine.disk.as_ref(), ".", file, seal(block, value), disk::STORE_POINTS)
     }
 
     /// Opens a replica's log, creating it if necessary. Data left unsynced by a crash is synced before this returns.

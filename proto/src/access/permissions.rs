@@ -157,6 +157,12 @@ needs! {
     CancelRebalanceRequest(_request) => Need::Cluster,
     FinishUpgradeRequest(_request) => Need::Cluster,
     ReleaseRetentionRequest(_request) => Need::Cluster,
+    AcceptTimeRequest(_request) => Need::Cluster,
+    RecoverPartitionRequest(_request) => Need::Cluster,
+    PreviewDeletionRequest(request) => match request.topic.as_str() {
+        "" => Need::Cluster,
+        topic => Need::AnyOfTopic(topic),
+    },
     ArchiveStatusRequest(_request) => Need::Cluster,
     RepairArchiveRequest(_request) => Need::Cluster,
     DisableArchiveRequest(_request) => Need::Cluster,
@@ -442,7 +448,7 @@ mod tests {
     fn every_call_of_the_control_plane_is_in_the_table() {
         let calls = CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split(['(', ')']).nth(1));
         let calls: BTreeSet<_> = calls.map(|call| call.trim_start_matches(".arqonbus.v1.")).collect();
-        assert_eq!(calls.len(), 65);
+        assert_eq!(calls.len(), 68);
         for call in calls {
             assert!(MESSAGES.contains(&call), "{call}");
         }

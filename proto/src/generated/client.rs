@@ -218,6 +218,8 @@ pub struct Revocation {
     pub revoked_by: ::prost::alloc::string::String,
     #[prost(uint64, tag = "7")]
     pub time_ms: u64,
+    #[prost(bool, tag = "8")]
+    pub open_ended: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchIdentity {

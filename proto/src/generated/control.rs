@@ -812,6 +812,15 @@ pub struct ControlRecord {
     pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroupChange>,
     #[prost(message, optional, tag = "13")]
     pub compaction: ::core::option::Option<CompactionCommand>,
+    #[prost(uint64, optional, tag = "40")]
+    pub held_time_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeHold {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigCommand {
@@ -867,6 +876,8 @@ pub struct JobsCommand {
     pub skipped_firings: ::prost::alloc::vec::Vec<ScheduleSkip>,
     #[prost(string, repeated, tag = "8")]
     pub forgotten_schedules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "9")]
+    pub rewound_firings: ::prost::alloc::vec::Vec<ScheduleFiring>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleSkip {
@@ -1314,6 +1325,8 @@ pub struct PartitionState {
     pub handover_targets: ::prost::alloc::vec::Vec<HandoverTarget>,
     #[prost(message, repeated, tag = "41")]
     pub time_index: ::prost::alloc::vec::Vec<TimeSpan>,
+    #[prost(message, optional, tag = "42")]
+    pub time_hold: ::core::option::Option<TimeHold>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimeSpan {
@@ -1626,7 +1639,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120, 160, 161, 162, 163"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120, 160, 161, 162, 163, 170"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1734,6 +1747,8 @@ pub mod metadata_command {
         UpdateGrowth(super::UpdateGrowthCommand),
         #[prost(message, tag = "163")]
         TopicRestore(super::TopicRestoreCommand),
+        #[prost(message, tag = "170")]
+        RecoverPartition(super::RecoverPartitionCommand),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2695,6 +2710,28 @@ pub struct PartitionPlacement {
     pub restored_end: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "60")]
     pub seed: ::core::option::Option<PartitionSeed>,
+    #[prost(message, optional, tag = "61")]
+    pub survivor: ::core::option::Option<Survivor>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Survivor {
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub lost: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverPartitionCommand {
+    #[prost(message, optional, tag = "1")]
+    pub kept: ::core::option::Option<UnsafeGroup>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub replicas: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub lost_voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub is_complete: bool,
+    #[prost(uint64, tag = "5")]
+    pub time_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseKeyState {
@@ -4136,6 +4173,91 @@ pub struct ClusterStatusResponse {
     pub rebalance: ::core::option::Option<RebalanceStatus>,
     #[prost(bool, tag = "61")]
     pub unbalanced: bool,
+    #[prost(message, optional, tag = "62")]
+    pub problems: ::core::option::Option<ProblemList>,
+    #[prost(message, optional, tag = "63")]
+    pub time_doubt: ::core::option::Option<TimeDoubt>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProblemList {
+    #[prost(message, repeated, tag = "1")]
+    pub problems: ::prost::alloc::vec::Vec<Problem>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Problem {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeDoubt {
+    #[prost(uint64, tag = "1")]
+    pub clock_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub held_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub left_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptTimeRequest {
+    #[prost(uint64, tag = "1")]
+    pub clock_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverPartitionRequest {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(uint64, repeated, tag = "4")]
+    pub lost: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "5")]
+    pub plan: ::core::option::Option<PartitionRecovery>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionRecovery {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+    #[prost(uint64, tag = "3")]
+    pub log_start: u64,
+    #[prost(uint64, tag = "4")]
+    pub log_end: u64,
+    #[prost(bool, tag = "5")]
+    pub is_complete: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreviewDeletionRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub restored: bool,
+    #[prost(uint64, tag = "3")]
+    pub retention_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub retention_bytes: u64,
+    #[prost(message, optional, tag = "5")]
+    pub trim: ::core::option::Option<TrimTopicRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PreviewDeletionResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<TopicDeletion>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicDeletion {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub events: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Caller {
@@ -5861,6 +5983,78 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ReleaseRetention"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn accept_time(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AcceptTimeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/AcceptTime",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "AcceptTime"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn recover_partition(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecoverPartitionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PartitionRecovery>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/RecoverPartition",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "RecoverPartition"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn preview_deletion(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PreviewDeletionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreviewDeletionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/PreviewDeletion",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "PreviewDeletion"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn back_up_metadata(
             &mut self,
             request: impl tonic::IntoRequest<super::BackUpMetadataRequest>,
@@ -6392,6 +6586,27 @@ pub mod control_server {
             request: tonic::Request<super::ReleaseRetentionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        >;
+        async fn accept_time(
+            &self,
+            request: tonic::Request<super::AcceptTimeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        >;
+        async fn recover_partition(
+            &self,
+            request: tonic::Request<super::RecoverPartitionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PartitionRecovery>,
+            tonic::Status,
+        >;
+        async fn preview_deletion(
+            &self,
+            request: tonic::Request<super::PreviewDeletionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreviewDeletionResponse>,
             tonic::Status,
         >;
         async fn back_up_metadata(
@@ -9144,6 +9359,141 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/arqonbus.v1.Control/AcceptTime" => {
+                    #[allow(non_camel_case_types)]
+                    struct AcceptTimeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::AcceptTimeRequest>
+                    for AcceptTimeSvc<T> {
+                        type Response = super::ClusterChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AcceptTimeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::accept_time(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AcceptTimeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/RecoverPartition" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecoverPartitionSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RecoverPartitionRequest>
+                    for RecoverPartitionSvc<T> {
+                        type Response = super::PartitionRecovery;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecoverPartitionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::recover_partition(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecoverPartitionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/PreviewDeletion" => {
+                    #[allow(non_camel_case_types)]
+                    struct PreviewDeletionSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::PreviewDeletionRequest>
+                    for PreviewDeletionSvc<T> {
+                        type Response = super::PreviewDeletionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PreviewDeletionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::preview_deletion(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PreviewDeletionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/arqonbus.v1.Control/BackUpMetadata" => {
                     #[allow(non_camel_case_types)]
                     struct BackUpMetadataSvc<T: Control>(pub Arc<T>);
@@ -9625,6 +9975,8 @@ pub struct AppendEntries {
     pub leader_commit: ::core::option::Option<LogId>,
     #[prost(uint32, tag = "4")]
     pub entry_count: u32,
+    #[prost(fixed64, optional, tag = "5")]
+    pub prev_digest: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
@@ -9765,6 +10117,32 @@ pub struct StatusRequest {
 pub struct StatusAnswer {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionStatus>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountDeletionsRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub trim: ::core::option::Option<TrimRequest>,
+    #[prost(uint64, tag = "3")]
+    pub retention_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub retention_bytes: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CountDeletionsAnswer {
+    #[prost(oneof = "count_deletions_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<count_deletions_answer::Answer>,
+}
+/// Nested message and enum types in `CountDeletionsAnswer`.
+pub mod count_deletions_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(uint64, tag = "1")]
+        Count(u64),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimRequest {

@@ -56,7 +56,7 @@ pub(crate) struct Target {
 }
 
 /// An authenticated connection.
-pub(super) struct Link {
+pub(crate) struct Link {
     pub version: u32,
     pub relay: Option<Relay>,
     pub reader: FrameReader<Reader>,
@@ -65,7 +65,7 @@ pub(super) struct Link {
 
 impl Target {
     /// Dials a control connection directly, and any other on the control connection's route.
-    pub(super) async fn dial(&self) -> io::Result<Link> {
+    pub(crate) async fn dial(&self) -> io::Result<Link> {
         let mut route = self.route.subscribe();
         loop {
             let relay = route.borrow_and_update().clone().filter(|_| self.bulk);

@@ -21,6 +21,8 @@ pub(crate) struct Peer {
     pub bulk: Outgoing,
     /// Carries large forwarded requests. Created on first use.
     pub large: LazyLock<Outgoing, Box<dyn FnOnce() -> Outgoing + Send>>,
+    /// Dials connections that only test the handshake.
+    pub probe: Target,
     /// Send time of the last heartbeats that the node acknowledged, on the host's clock.
     pub acknowledged_ms: AtomicU64,
     route: watch::Receiver<Option<Relay>>,
@@ -104,6 +106,7 @@ impl PeerTable {
                 let supervisor = self.supervisor.clone();
                 move || Outgoing::start(target, &supervisor)
             })),
+            probe: target(true),
             acknowledged_ms: AtomicU64::new(0),
             route: route.subscribe(),
             linked: RwLock::default(),

@@ -102,7 +102,7 @@ impl Change<'_> {
             change: self.request.change,
             drain_ms: self.request.drain_ms.unwrap_or(DRAIN_MS_DEFAULT),
             drain_grace_ms: self.request.drain_grace_ms.unwrap_or(DRAIN_GRACE_MS_DEFAULT),
-            time_ms: self.api.health.now_ms(),
+            time_ms: self.api.health.clock.now_ms(),
             ..Default::default()
         };
         match self.request.change() {

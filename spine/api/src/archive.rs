@@ -233,6 +233,11 @@ impl ArchiveApi {
         Ok(wire::ClusterChangeResponse {})
     }
 
+    /// See [`Backups::back_up_now`].
+    pub async fn back_up_now(&self, partitions: &[wire::PartitionStatus]) -> Result<(), String> {
+        self.backups.as_ref().ok_or_else(|| not_configured().message)?.back_up_now(partitions).await
+    }
+
     /// Lets the restored topics expire by age.
     pub async fn release_retention(
         &self,
@@ -260,7 +265,7 @@ impl ArchiveApi {
         }
         let published = self.router.metadata.published();
         published.state.require_feature(Feature::Archive)?;
-        let mut backup = snapshot(&published.state, self.health.now_ms());
+        let mut backup = snapshot(&published.state, self.health.clock.now_ms());
         backup.manifest.iter_mut().for_each(|manifest| manifest.cluster.clone_from(&self.cluster));
         Ok(backup)
     }

@@ -46,7 +46,7 @@ impl OperatorApi {
         self.require_single_queue(session, &mut promotion)?;
         let published = metadata.published();
         published.state.require_feature(Feature::Canaries)?;
-        promotion.time_ms = self.health.now_ms();
+        promotion.time_ms = self.health.clock.now_ms();
         if let Some(running) = published.state.canary(&tenant, &promotion).filter(|it| undo && it.is_running()) {
             // The stored run times decide how long it may keep its jobs. An undo does not depend on getting them.
             let _ = tokio::time::timeout(REVIEW_TIMEOUT, self.canaries.require_within_limits(running)).await;

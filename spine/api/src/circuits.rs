@@ -94,7 +94,7 @@ impl CircuitApi {
             // Compare-and-set: the revision read above must still be current.
             expected_revision: expected_revision
                 .or((rollback_to > 0).then(|| known.map_or(0, |known| current(known).revision))),
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
             rollback_to,
             request_id,
         };

@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use arqon_proto::{FORMAT_NEWEST, Feature, NodeId, Session, wire};
 use arqon_spine_cluster::{
-    cluster::{Reports, rebalance_status},
+    cluster::{Reports, cluster_problems, rebalance_status},
     routing::{Router, has_quorum, is_majority, placement, statuses::PartitionStatuses},
 };
 use arqon_spine_core::{
@@ -80,7 +80,7 @@ impl ClusterApi {
                 replica_count_max: report.replica_count_max,
             }
         };
-        Ok(wire::ClusterStatusResponse {
+        let status = wire::ClusterStatusResponse {
             cluster: self.cluster.clone(),
             answered_by: self.router.node.0,
             metadata_leader: metadata_leader.map_or(0, |leader| leader.0),
@@ -107,7 +107,20 @@ impl ClusterApi {
                 admin: session.admin,
                 permissions: session.permissions.iter().map(ToString::to_string).collect(),
             }),
-        })
+            problems: None,
+            time_doubt: self.reports.health.clock.doubt(),
+        };
+        Ok(wire::ClusterStatusResponse { problems: Some(cluster_problems(&status, &reports)), ..status })
+    }
+
+    /// Lets deletions follow the clocks again.
+    pub async fn accept_time(
+        &self,
+        session: &Session,
+        request: wire::AcceptTimeRequest,
+    ) -> Result<wire::ClusterChangeResponse, Error> {
+        authorize(session, &request)?;
+        self.reports.health.clock.accept(request.clock_ms).await.map(|()| wire::ClusterChangeResponse {})
     }
 
     pub async fn add_node(

@@ -56,7 +56,7 @@ impl LifecycleApi {
             tenant: tenant.clone(),
             change: Some(request),
             subject: truncated(&session.subject, limits::NAME_SIZE_MAX).to_owned(),
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
         };
         metadata.submit(Command::ChangeOperatorVersion(command)).await?;
         metadata.refresh().await;

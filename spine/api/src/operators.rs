@@ -90,7 +90,7 @@ impl OperatorApi {
         // At the limit, a new promotion evicts the oldest. If that is an operator's only promotion, it is submitted
         // again first, or the operator would fall back to its retired versions.
         let resubmitted = if undo { Vec::new() } else { published.state.promotions_to_resubmit(&session.tenant)? };
-        let promotion = wire::Promotion { time_ms: self.health.now_ms(), ..promotion };
+        let promotion = wire::Promotion { time_ms: self.health.clock.now_ms(), ..promotion };
         for promotion in resubmitted.into_iter().chain([promotion.clone()]) {
             let command = wire::PromoteCommand { tenant: session.tenant.clone(), promotion: Some(promotion), undo };
             self.router.metadata.submit(Command::Promote(command)).await?;

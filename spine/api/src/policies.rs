@@ -45,7 +45,7 @@ impl PolicyApi {
             module: pack_module(&module).ok_or_else(too_large)?,
             module_size: module.len() as u64,
             hash: digest(&SHA256, &module).as_ref().to_vec().into(),
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
             ..given
         });
         self.policies.load(&policy).await?;
@@ -82,7 +82,7 @@ impl PolicyApi {
         authorize(session, &request)?;
         let tenant = &*session.tenant;
         let binding = request.binding.unwrap_or_default();
-        let binding = PolicyBinding { tenant: tenant.to_owned(), time_ms: self.health.now_ms(), ..binding };
+        let binding = PolicyBinding { tenant: tenant.to_owned(), time_ms: self.health.clock.now_ms(), ..binding };
         self.change_policies(Command::BindPolicy(wire::BindPolicyCommand { binding: Some(binding) })).await?;
         Ok(self.of_tenant(tenant))
     }

@@ -121,7 +121,7 @@ impl ReplayApi {
         let has_journal = spec.is_pipeline();
         #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
-        let command = wire::StartReplayCommand { spec: Some(spec), time_ms: self.health.now_ms(), request_id };
+        let command = wire::StartReplayCommand { spec: Some(spec), time_ms: self.health.clock.now_ms(), request_id };
         self.router.metadata.submit(Command::StartReplay(command)).await?;
         if has_journal {
             // The driver opens it next, through any node.
@@ -193,7 +193,7 @@ impl ReplayApi {
             name: name.clone(),
             number: before.number,
             change,
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
         };
         self.router.metadata.submit(Command::ChangeReplay(command)).await?;
         self.router.propagate_metadata().await;
@@ -276,7 +276,7 @@ impl ReplayApi {
 
     async fn delete_outdated_replays(&self, tenant: &str) -> Result<(), Error> {
         let published = self.router.metadata.published();
-        let time_ms = self.health.now_ms();
+        let time_ms = self.health.clock.held_time_ms();
         let outdated: Vec<_> = published.state.outdated_replays(tenant, time_ms).cloned().collect();
         for replay in outdated {
             let tenant = tenant.to_owned();

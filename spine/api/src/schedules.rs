@@ -43,7 +43,7 @@ impl ScheduleApi {
         check_tenant("name", &name)?;
         self.router.require_started()?;
         let metadata = &self.router.metadata;
-        let time_ms = self.health.now_ms();
+        let time_ms = self.health.clock.now_ms();
         metadata.refresh().await;
         // An older node would stop at the command, even if it is rejected.
         metadata.published().state.require_feature(Feature::Schedules)?;
@@ -103,7 +103,7 @@ impl ScheduleApi {
         let states = timeout(STATE_TIMEOUT, self.router.call_at_leader::<ScheduleStates>(placement, &request)).await;
         let states = states.ok().and_then(Result::ok).map(|answer| answer.states);
         let shows_job = !name.is_empty() && Need::Read(&topic.config.name).is_met_by(session);
-        let now_ms = self.health.now_ms();
+        let now_ms = self.health.clock.now_ms();
         let status = |schedule: &wire::Schedule| {
             let cron = Cron::parse(&schedule.cron, &schedule.zone).ok();
             let own = |states: &Vec<wire::ScheduleState>| {

@@ -71,7 +71,7 @@ impl StopApi {
             queues: Vec::new(),
             reason: truncated(&stop.reason, REASON_SIZE_MAX).to_owned(),
             subject: truncated(&session.subject, limits::NAME_SIZE_MAX).to_owned(),
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
             now: stop.now || self.stops.current(&session.tenant, &stop.operator_type).is_some_and(|last| last.now),
             ..stop
         };

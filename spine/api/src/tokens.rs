@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{Session, limits::REVOCATION_SECONDS_MAX, wire};
+use arqon_proto::{Feature, Session, limits::REVOCATION_SECONDS_MAX, wire};
 use arqon_spine_cluster::{cluster::Health, identity::Identity, routing::Router};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error},
@@ -37,8 +37,9 @@ impl TokenApi {
     pub async fn revoke(&self, session: &Session, request: wire::RevokeTokensRequest) -> Result<Revoked, Error> {
         authorize(session, &request)?;
         self.router.metadata.require_bootstrapped().await?;
-        let now_ms = self.health.now_ms();
-        let now = self.health.now_seconds();
+        // If the time is in doubt, the later one revokes more.
+        let now = self.health.clock.now_ms() / 1_000;
+        let format = self.router.metadata.published().state.format();
         let revocation = wire::Revocation {
             tenant: tenant_of(session, request.tenant)?,
             id: request.id,
@@ -46,7 +47,9 @@ impl TokenApi {
             before: if request.before == 0 { now } else { request.before },
             until: if request.until == 0 { now + REVOCATION_SECONDS_MAX } else { request.until.min(UNTIL_MAX) },
             revoked_by: session.subject.chars().take(100).collect(),
-            time_ms: now_ms,
+            // Entries that have expired by this time are dropped.
+            time_ms: self.health.clock.held_time_ms(),
+            open_ended: request.until == 0 && format >= Feature::OpenRevocations.format(),
         };
         let command = wire::RevokeTokensCommand { revocation: Some(revocation.clone()) };
         self.router.metadata.submit(Command::RevokeTokens(command)).await?;
@@ -70,7 +73,7 @@ impl TokenApi {
         authorize(session, &request)?;
         let wire::RestoreTokensRequest { tenant, id, subject } = request;
         let tenant = tenant_of(session, tenant)?;
-        let command = wire::RestoreTokensCommand { tenant, id, subject, time_ms: self.health.now_ms() };
+        let command = wire::RestoreTokensCommand { tenant, id, subject, time_ms: self.health.clock.held_time_ms() };
         self.router.metadata.submit(Command::RestoreTokens(command)).await?;
         Ok(wire::RestoreTokensResponse {})
     }
@@ -88,10 +91,11 @@ impl TokenApi {
         let tenant = tenant_of(session, request.tenant)?;
         self.router.require_started()?;
         self.router.metadata.refresh().await;
-        let now = self.health.now_seconds();
+        let now = self.health.clock.held_time_ms() / 1_000;
         let published = self.router.metadata.published();
         let all = published.state.revocations().iter();
-        let revocations = all.filter(|known| known.tenant == tenant && known.until > now).cloned().collect();
+        let revocations =
+            all.filter(|known| known.tenant == tenant && (known.open_ended || known.until > now)).cloned().collect();
         let is_current = has_current_metadata(&self.router).await;
         Ok(Listing { response: wire::ListRevocationsResponse { revocations }, is_current })
     }

@@ -186,7 +186,7 @@ impl ArchiveApi {
             url: request.url.clone(),
             backup_number: backup.manifest.number,
             backup_time_ms: backup.manifest.time_ms,
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
             topics: backup.topic_states(),
             ..Default::default()
         };

@@ -18,7 +18,7 @@ use arqon_spine_core::{
 };
 use arqon_spine_metadata::{Topic, listed_name};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future::OptionFuture, stream};
 use tokio::time::{sleep, timeout};
 use wire::{metadata_command::Command, trim_request, trim_topic_request};
 
@@ -44,6 +44,37 @@ fn altered_features(request: &wire::AlterTopicRequest) -> Vec<Feature> {
         request.release_retention.then_some(Feature::TopicRestores),
     ];
     features.into_iter().flatten().collect()
+}
+
+/// The partitions that a trim applies to, and up to where.
+///
+/// # Errors
+/// VALIDATION_ERROR naming the field.
+pub(super) fn trim_scope(
+    topic: &Topic,
+    request: &wire::TrimTopicRequest,
+) -> Result<(Vec<u32>, trim_request::Before), Error> {
+    if topic.config.retention_ms == 0 && topic.config.retention_bytes == 0 && topic.config.compaction.is_some() {
+        let problem = format!(
+            "topic {:?} is compacted and has no retention limit, so a trim would delete current values; free space \
+                 with tombstones and `arqon topic compact`, or set a retention limit first",
+            topic.config.name
+        );
+        return Err(invalid("topic", problem));
+    }
+    let before = match request.before {
+        Some(trim_topic_request::Before::BeforeOffset(offset)) => trim_request::Before::Offset(offset),
+        Some(trim_topic_request::Before::BeforeTimeMs(time_ms)) => trim_request::Before::TimeMs(time_ms),
+        None => return Err(invalid("before", "an offset or a time is required")),
+    };
+    let partitions = match (request.partition, before) {
+        (Some(partition), _) => vec![partition],
+        (None, trim_request::Before::TimeMs(_)) => (0..topic.partitions.len() as u32).collect(),
+        (None, trim_request::Before::Offset(_)) => {
+            return Err(invalid("partition", "an offset applies to one partition; specify the partition"));
+        }
+    };
+    Ok((partitions, before))
 }
 
 /// Serves client requests for topics.
@@ -79,15 +110,11 @@ impl TopicApi {
         Ok(self.description(&topic))
     }
 
-    /// Deletes a topic.
+    /// Deletes a topic, after a last backup. Returns a warning if that backup is incomplete.
     ///
     /// # Errors
     /// Any error from the metadata group.
-    pub async fn delete(
-        &self,
-        session: &Session,
-        request: wire::DeleteTopicRequest,
-    ) -> Result<wire::DeleteTopicResponse, Error> {
+    pub async fn delete(&self, session: &Session, request: wire::DeleteTopicRequest) -> Result<Option<String>, Error> {
         authorize(session, &request)?;
         let tenant = session.tenant.clone();
         let name = request.topic;
@@ -100,12 +127,15 @@ impl TopicApi {
         let topic_id = topic.map_or(0, |topic| topic.id);
         let may_be_restored = current.state.format() >= arqon_proto::Feature::TopicRestores.format();
         let group = topic.filter(|_| may_be_restored).map_or(0, |topic| topic.partitions[0].group);
+        let warning =
+            OptionFuture::from(topic.map(|topic| self.back_up_before_deletion(topic).boxed())).await.flatten();
+        warning.iter().for_each(|warning| tracing::warn!(tenant, "{warning}"));
         let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id, group };
         self.router.metadata.submit(wire::metadata_command::Command::DeleteTopic(command)).await?;
         let mut published = self.router.metadata.watch();
         let gone = published.wait_for(|now| now.state.topic(&tenant, &name).is_none_or(|topic| topic.id != topic_id));
         timeout(LEADERS_TIMEOUT, gone).await.map(drop).ok();
-        Ok(wire::DeleteTopicResponse {})
+        Ok(warning)
     }
 
     /// Lists the topics on which the caller has any permission.
@@ -301,26 +331,7 @@ impl TopicApi {
     ) -> Result<wire::TrimTopicResponse, Error> {
         authorize(session, &request)?;
         let topic = self.router.current_topic(&session.tenant, &request.topic)?;
-        if topic.config.retention_ms == 0 && topic.config.retention_bytes == 0 && topic.config.compaction.is_some() {
-            let problem = format!(
-                "topic {:?} is compacted and has no retention limit, so a trim would delete current values; free space \
-                 with tombstones and `arqon topic compact`, or set a retention limit first",
-                request.topic
-            );
-            return Err(invalid("topic", problem));
-        }
-        let before = match request.before {
-            Some(trim_topic_request::Before::BeforeOffset(offset)) => trim_request::Before::Offset(offset),
-            Some(trim_topic_request::Before::BeforeTimeMs(time_ms)) => trim_request::Before::TimeMs(time_ms),
-            None => return Err(invalid("before", "an offset or a time is required")),
-        };
-        let partitions = match (request.partition, before) {
-            (Some(partition), _) => vec![partition],
-            (None, trim_request::Before::TimeMs(_)) => (0..topic.partitions.len() as u32).collect(),
-            (None, trim_request::Before::Offset(_)) => {
-                return Err(invalid("partition", "an offset applies to one partition; specify the partition"));
-            }
-        };
+        let (partitions, before) = trim_scope(&topic, &request)?;
         self.trim_all(&topic, &partitions, before, true).await?;
         Ok(wire::TrimTopicResponse { partitions: self.trim_all(&topic, &partitions, before, false).await? })
     }

@@ -174,7 +174,7 @@ impl AuditLog {
 
     /// Returns whether the record was stored within `wait`.
     async fn store(&self, record: AuditRecord, wait: Duration) -> bool {
-        let record = record.encode(self.router.node, self.health.now_ms());
+        let record = record.encode(self.router.node, self.health.clock.now_ms());
         let payload = record.payload.clone();
         let is_stored = self.writer.write(record, wait).await;
         if !is_stored {

@@ -15,6 +15,7 @@ mod round;
 mod topic_restores;
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -28,7 +29,11 @@ use arqon_spine_core::{
     archive::NodeArchive,
     error::{Error, ErrorKind, error},
 };
-use tokio::time::{Instant, sleep, sleep_until};
+use futures_util::FutureExt;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+};
 
 pub use self::round::snapshot;
 use crate::{
@@ -36,6 +41,8 @@ use crate::{
     routing::{Router, statuses::PartitionStatuses},
 };
 
+/// How long the deletion of a topic waits for its last backup.
+const ON_DEMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// After failures for this many intervals, a backup is completed without the partitions that do not respond. Until then
 /// the last consistent backup is worth more than a newer inconsistent one.
@@ -67,13 +74,45 @@ pub struct Backups {
     cluster: String,
     pub node: Arc<NodeArchive>,
     status: Mutex<Option<BackupStatus>>,
-    check_requests: tokio::sync::watch::Sender<()>,
+    check_requests: watch::Sender<()>,
+    /// Starts the next backup early.
+    is_wanted: Notify,
+    /// By group: the offset up to which the last backup has the partition.
+    ends: watch::Sender<BTreeMap<u64, u64>>,
 }
 
 impl Backups {
     pub fn new(statuses: PartitionStatuses, health: Arc<Health>, cluster: String, node: Arc<NodeArchive>) -> Self {
         let router = statuses.router.clone();
-        Self { router, statuses, health, cluster, node, status: Mutex::default(), check_requests: Default::default() }
+        Self {
+            router,
+            statuses,
+            health,
+            cluster,
+            node,
+            status: Mutex::default(),
+            check_requests: watch::Sender::default(),
+            is_wanted: Notify::new(),
+            ends: watch::Sender::default(),
+        }
+    }
+
+    /// Waits until a backup has these partitions up to their committed offsets, and starts one if the last does not.
+    ///
+    /// # Errors
+    /// This node does not coordinate the backups, or none succeeded in time.
+    pub async fn back_up_now(&self, partitions: &[wire::PartitionStatus]) -> Result<(), String> {
+        self.status().ok_or("this node is not the metadata leader")?;
+        let is_complete = |ends: &BTreeMap<u64, u64>| {
+            let is_complete = partitions.iter().all(|it| ends.get(&it.raft_group) >= Some(&it.committed));
+            if !is_complete {
+                self.is_wanted.notify_one();
+            }
+            is_complete
+        };
+        let waited = timeout(ON_DEMAND_TIMEOUT, self.ends.subscribe().wait_for(is_complete).map(drop)).await;
+        let problem = || self.status().and_then(|status| status.backup_problem);
+        waited.map_err(|_| problem().unwrap_or_else(|| "the backup did not finish in time".to_owned()))
     }
 
     /// `None` unless this node coordinates the backups.
@@ -98,7 +137,7 @@ impl Backups {
         let mut status = self.router.metadata.group().watch();
         self.router.metadata.caught_up().await;
         while status.wait_for(|status| status.ready).await.is_ok() {
-            *self.lock() = Some(BackupStatus { complete_ms: self.health.now_ms(), ..Default::default() });
+            *self.lock() = Some(BackupStatus { complete_ms: self.health.clock.now_ms(), ..Default::default() });
             tokio::select! {
                 () = self.take_backups() => {}
                 () = self.run_checks() => {}
@@ -131,7 +170,9 @@ impl Backups {
                 succeeded_at = Instant::now();
             }
             self.note(&backup);
-            sleep_until(started_at + interval).await;
+            let ends = backup.partitions.iter().filter_map(|it| Some((it.group, it.index.as_ref()?.next_offset)));
+            self.ends.send_replace(ends.collect());
+            timeout_at(started_at + interval, self.is_wanted.notified()).await.ok();
         }
     }
 
@@ -153,7 +194,7 @@ impl Backups {
             },
             None => wire::ClusterBackup::default(),
         };
-        let time_ms = self.health.now_ms();
+        let time_ms = self.health.clock.now_ms();
         let is_full = self.with_check(|status| status.needs_full_backup);
         let (backup, metadata) = round::run(&self.router, &previous, time_ms, accepts_stale, is_full).await?;
         let mut backup = wire::ClusterBackup { number: previous.number + 1, cluster: self.cluster.clone(), ..backup };
@@ -195,7 +236,7 @@ impl Backups {
                 Some(archive) => {
                     self.node.archive().claim(archive.id).await?;
                     // A new archive has no objects to check.
-                    let check = wire::ArchiveCheck { time_ms: self.health.now_ms(), ..Default::default() };
+                    let check = wire::ArchiveCheck { time_ms: self.health.clock.now_ms(), ..Default::default() };
                     self.node.archive().put_check(&check).await?;
                     wire::ClusterArchive { claimed: true, ..archive.clone() }
                 }
@@ -246,7 +287,11 @@ impl Backups {
             return Err(error(ErrorKind::Overloaded, "the metadata has no quorum"));
         }
         let archive = self.node.writable(id).await?;
-        let count = match upkeep::sweep(&archive, self.node.config.backup_retention_ms, &may_delete).await {
+        // A directory's files have this node's wall clock as their time.
+        let doubted_ms = self.health.clock.doubt().map_or(0, |doubt| doubt.clock_ms.saturating_sub(doubt.held_ms));
+        let skew_ms = if self.health.clock.is_skewed() { self.health.clock.skew_ms().unsigned_abs() } else { 0 };
+        let retention_ms = self.node.config.backup_retention_ms.saturating_add(doubted_ms).saturating_add(skew_ms);
+        let count = match upkeep::sweep(&archive, retention_ms, &may_delete).await {
             Err(_) if is_restoring() => return Ok(()),
             swept => swept?,
         };

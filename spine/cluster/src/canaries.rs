@@ -287,7 +287,7 @@ impl CanaryMonitor {
             return verdict;
         }
         let id = canary.id;
-        let time_ms = self.health.now_ms();
+        let time_ms = self.health.clock.now_ms();
         let mut update = wire::UpdateCanaryCommand {
             tenant: tenant.clone(),
             id,

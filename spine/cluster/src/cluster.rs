@@ -6,7 +6,10 @@
 //!   ready.rs           readiness to serve clients
 //!   safe_stop.rs       whether this node may be stopped
 //!   report.rs          status reports that nodes exchange
-//!   health.rs          clock and disk health, and the trusted time
+//!   problems.rs        the one list of what is wrong
+//!   health.rs          clock and disk health
+//!   time.rs            the wall clock and the held time
+//!   trust.rs           whether new connections between the nodes would work
 //!   monitor.rs         exchanges health checks, and gives up leadership while unhealthy
 //!   slow_disk.rs       slow disk detection
 //!   token_keys.rs      detects token keys that other nodes have and this one lacks
@@ -29,6 +32,7 @@ mod leadership;
 mod lost_quorums;
 mod members;
 mod monitor;
+mod problems;
 mod ready;
 mod recover;
 mod remote_leaders;
@@ -37,7 +41,9 @@ mod safe_stop;
 mod shortfall;
 mod slow_disk;
 mod spread;
+mod time;
 mod token_keys;
+mod trust;
 
 pub use balance::{Balancer, rebalance_status};
 pub use growth::run_queue_growth;
@@ -48,6 +54,7 @@ pub use leadership::{hand_over, keep_handing_over, restore_preferred_leaders, tr
 pub use lost_quorums::track_lost_quorums;
 pub use members::{Membership, run_upkeep};
 pub use monitor::HealthMonitor;
+pub use problems::cluster_problems;
 pub use ready::Readiness;
 pub use recover::{Kept, LostPartition, RecoverError, UnsafeRecovery};
 pub use remote_leaders::track_remote_leaders;
@@ -55,4 +62,6 @@ pub use report::Reports;
 pub use safe_stop::stop_blocker;
 pub use slow_disk::watch_disk;
 pub use spread::run_key_spreads;
+pub use time::NodeClock;
 pub use token_keys::TokenKeys;
+pub use trust::Trust;

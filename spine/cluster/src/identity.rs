@@ -65,7 +65,7 @@ impl Identity {
 
     /// Whether a token that was verified earlier has neither expired nor been revoked.
     pub fn is_valid(&self, session: &Session) -> bool {
-        self.current.borrow().check(session, self.health.now_seconds()).is_ok()
+        self.current.borrow().check(session, self.health.clock.now_seconds()).is_ok()
     }
 
     /// Whether this node has lately accepted a token that `revocation` names.
@@ -91,13 +91,13 @@ impl Identity {
     pub async fn authenticate(&self, token: &str) -> Result<Session, TokenError> {
         let mut current = self.watch();
         let verifier = current.borrow().clone();
-        let mut verified = verifier.verify(token, self.health.now_seconds());
+        let mut verified = verifier.verify(token, self.health.clock.now_seconds());
         if let Some(issuer) = verified.as_ref().err().and_then(|cause| verifier.issuer_to_refresh(token, cause)) {
             self.request_refetch(issuer);
             // Other changes may come first, such as the keys of another issuer.
-            let has_key = |now: &Arc<Verifier>| !now.lacks_key(token, self.health.now_seconds());
+            let has_key = |now: &Arc<Verifier>| !now.lacks_key(token, self.health.clock.now_seconds());
             let _ = timeout(KEY_FETCH_TIMEOUT, current.wait_for(has_key)).await;
-            verified = current.borrow().verify(token, self.health.now_seconds());
+            verified = current.borrow().verify(token, self.health.clock.now_seconds());
         }
         verified.inspect(|session| self.seen.lock().unwrap_or_else(PoisonError::into_inner).record(session))
     }
@@ -107,7 +107,7 @@ impl Identity {
         let mut current = self.watch();
         loop {
             let verifier = current.borrow_and_update().clone();
-            if let Err(revoked @ TokenError::Revoked) = verifier.check(&session(), self.health.now_seconds()) {
+            if let Err(revoked @ TokenError::Revoked) = verifier.check(&session(), self.health.clock.now_seconds()) {
                 return revoked;
             }
             if current.changed().await.is_err() {

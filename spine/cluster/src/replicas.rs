@@ -7,6 +7,7 @@
 //!     id at or above `placed`             -> create it; for a restored topic, once its seed is downloaded
 //!   open, but no longer assigned here     -> stop it and remove its data
 //!   log exists, not assigned here         -> remove it
+//!   the survivor of a recovered partition -> stop it, make it the only voter, and open it again
 //! ```
 //!
 //! Logs are created and removed only after this node has caught up with the metadata, because until then its view of
@@ -15,6 +16,7 @@
 mod circuits;
 mod replays;
 mod seed;
+mod survivors;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -208,8 +210,21 @@ impl Replicas {
         let _ = timeout(WITHHOLD_TIMEOUT, join_all(open.iter().map(Partition::stop_leasing))).await;
     }
 
-    /// One line for each replica here that has damaged entries, or had some since its start.
-    pub(crate) fn damage(&self) -> Vec<String> {
+    /// The groups whose replica here is closed or has stopped.
+    pub(crate) fn stopped(&self) -> impl Iterator<Item = u64> + use<> {
+        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let works = |local: &LocalReplicaState| local.running().is_some_and(|it| it.group().stopped().is_none());
+        let stopped = Vec::from_iter(local.iter().filter(|(_, local)| !works(local)).map(|(group, _)| group.0));
+        stopped.into_iter().chain(self.host.quarantined().into_iter().map(|(group, _)| group.0))
+    }
+
+    /// How many reads of the local logs have failed.
+    pub(crate) fn read_failure_count(&self) -> u64 {
+        self.metrics.read_failure_count.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// One line for each replica here that has damaged entries, and one for each that had some since its start.
+    pub(crate) fn damage(&self) -> (Vec<String>, Vec<String>) {
         let name = |group: GroupId| match self.get(group) {
             Some(partition) => format!("{}/{}", partition.topic().name, partition.partition()),
             None => format!("group {group}"),
@@ -229,7 +244,9 @@ impl Replicas {
             let place = &first.location;
             Some(format!("{name}: {count} damaged ranges, the first at offsets {from} to {to} in {place}{problem}"))
         };
-        self.host.damage_summary().into_iter().filter_map(line).collect()
+        let (repaired, damaged) = self.host.damage_summary().into_iter().partition(|it| it.damaged.is_empty());
+        let lines = |summaries: Vec<DamageSummary>| summaries.into_iter().filter_map(line).collect();
+        (lines(damaged), lines(repaired))
     }
 
     /// One line for each replica here that does not work, except those that are halted or over the limit.
@@ -358,7 +375,7 @@ impl Replicas {
             if caught_up && download.is_none() {
                 download = self.download_seeds(&current.state, &services);
             }
-            let failed = self.retry_wanted();
+            let failed = self.retry_wanted() || self.unforced_survivors(&current.state).next().is_some();
             tokio::select! {
                 changed = published.changed() => if changed.is_err() { return },
                 () = metadata.caught_up(), if is_starting => {}
@@ -408,6 +425,7 @@ impl Replicas {
         let next_replica = ReplicaId(state.next_replica());
         if caught_up {
             self.remove_unwanted(state, &wanted).await;
+            self.force_survivors(state).await;
         }
         self.capacity.set_replica_count(wanted.len() as u64);
         {

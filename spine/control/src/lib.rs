@@ -31,8 +31,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const REQUEST_COUNT_MAX: u32 = 64;
 /// The largest request feeds one job to a replay.
 const REQUEST_SIZE_MAX: usize = limits::RECORD_SIZE_MAX + (16 << 10);
-/// Connections that may be in their TLS handshake at a time.
-const HANDSHAKE_COUNT_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
 
 /// Serves until the node stops, with TLS where there are `certificates`. The future is boxed so that it is compiled here.
@@ -98,5 +96,6 @@ fn secured(
                 .map(Ok)
         }
     };
-    incoming.map(handshake).buffer_unordered(HANDSHAKE_COUNT_MAX).filter_map(ready)
+    // The gate bounds the handshakes. A limit here would let silent connections keep new ones from displacing them.
+    incoming.map(handshake).buffer_unordered(usize::MAX).filter_map(ready)
 }

@@ -183,13 +183,21 @@ fn revoked_response(Revoked { revocation, is_seen }: Revoked) -> Response<wire::
     response
 }
 
-fn changed_version_response(ChangedVersion { record, warning }: ChangedVersion) -> Response<wire::OperatorVersion> {
-    let mut response = Response::new(record);
-    // Topic names are valid in a header.
-    if let Some(Ok(warning)) = warning.map(|warning| warning.parse()) {
+fn with_warning<T>(message: T, warning: Option<String>) -> Response<T> {
+    let mut response = Response::new(message);
+    let printable = warning.map(|text| text.replace(|letter: char| !matches!(letter, ' '..='~'), "?"));
+    if let Some(Ok(warning)) = printable.map(|warning| warning.parse()) {
         response.metadata_mut().insert(WARNING_HEADER, warning);
     }
     response
+}
+
+fn changed_version_response(ChangedVersion { record, warning }: ChangedVersion) -> Response<wire::OperatorVersion> {
+    with_warning(record, warning)
+}
+
+fn deleted_response(warning: Option<String>) -> Response<wire::DeleteTopicResponse> {
+    with_warning(wire::DeleteTopicResponse {}, warning)
 }
 
 /// Implements the service from a table. Each section names the function that turns an operation's result into a response.
@@ -217,7 +225,7 @@ macro_rules! service {
 service! {
     Response::new {
         create_topic(CreateTopicRequest) -> TopicDescription = topics.create.await;
-        delete_topic(DeleteTopicRequest) -> DeleteTopicResponse = topics.delete.await;
+        preview_deletion(PreviewDeletionRequest) -> PreviewDeletionResponse = topics.preview_deletion.await;
         describe_topic(DescribeTopic) -> TopicStatus = topics.status.await;
         alter_topic(AlterTopicRequest) -> TopicDescription = topics.alter.await;
         compact_topic(CompactTopicRequest) -> CompactTopicResponse = topics.compact.await;
@@ -254,6 +262,8 @@ service! {
         drain_node(DrainNodeRequest) -> ClusterChangeResponse = cluster.drain_node.await;
         move_partition(MovePartitionRequest) -> ClusterChangeResponse = cluster.move_partition.await;
         transfer_leader(TransferLeaderRequest) -> ClusterChangeResponse = cluster.transfer_leader.await;
+        accept_time(AcceptTimeRequest) -> ClusterChangeResponse = cluster.accept_time.await;
+        recover_partition(RecoverPartitionRequest) -> PartitionRecovery = cluster.recover_partition.await;
         plan_rebalance(PlanRebalanceRequest) -> RebalancePlan = cluster.plan_rebalance.await;
         start_rebalance(StartRebalanceRequest) -> ClusterChangeResponse = cluster.start_rebalance.await;
         cancel_rebalance(CancelRebalanceRequest) -> ClusterChangeResponse = cluster.cancel_rebalance.await;
@@ -272,6 +282,9 @@ service! {
     }
     changed_version_response {
         change_operator_version(ChangeOperatorVersionRequest) -> OperatorVersion = lifecycle.change.await;
+    }
+    deleted_response {
+        delete_topic(DeleteTopicRequest) -> DeleteTopicResponse = topics.delete.await;
     }
     listing_response {
         list_topics(ListTopicsRequest) -> ListTopicsResponse = topics.list.await;

@@ -12,7 +12,9 @@
 //! from the last time another clock confirmed the local one.
 //!
 //! When most clocks jump together, as with a bad time server, the new time is the cluster's time. Deleting cannot be
-//! undone, so retention ignores such a jump until it has lasted ten minutes.
+//! undone, so it uses the [`HeldTime`], which does not follow at once.
+
+mod held;
 
 use std::{
     sync::{
@@ -21,6 +23,8 @@ use std::{
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+
+pub use self::held::{Doubt, HeldTime};
 
 /// Maximum tolerated clock skew.
 pub const ERROR_MS_MAX: i64 = 5_000;
@@ -63,8 +67,6 @@ pub struct ClockAssessment {
     is_confirmed: bool,
     /// Offset of a conflicting clock from the local one, in ms, when it is unknown which of the two is right.
     pub other_ms: i64,
-    /// How far the local clock is ahead of the time that the cluster had before most clocks last jumped, in ms.
-    pub unsettled_ms: i64,
 }
 
 /// Pure function. `drift_ms` is the wall clock's drift against the monotonic clock; `others_ms` holds each other
@@ -89,7 +91,6 @@ fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
                 correction_ms: if is_skewed { other } else { 0 },
                 is_confirmed: !is_large(other),
                 other_ms,
-                unsettled_ms: 0,
             }
         }
         all => {
@@ -117,7 +118,6 @@ fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
                     (false, true) => high,
                     _ => 0,
                 },
-                unsettled_ms: 0,
             }
         }
     }
@@ -132,13 +132,13 @@ pub struct ClockWatch {
     was_confirmed: bool,
     /// The drift at the last observed jump, and the time of that jump.
     jumped: Option<(i64, Duration)>,
-    /// The sum of the recent jumps that other clocks made too, and the time of the last one.
-    shared_jump: Option<(i64, Duration)>,
+    /// The drift when most clocks last disagreed with the local one.
+    outvoted_drift_ms: Option<i64>,
 }
 
 impl ClockWatch {
     pub fn new(wall_ms: u64, monotonic: Duration) -> Self {
-        Self { base: (wall_ms, monotonic), was_confirmed: false, jumped: None, shared_jump: None }
+        Self { base: (wall_ms, monotonic), was_confirmed: false, jumped: None, outvoted_drift_ms: None }
     }
 
     /// Evaluates the wall clock; `others_ms` holds each other clock minus the local one.
@@ -146,17 +146,22 @@ impl ClockWatch {
         let elapsed_ms = i64::try_from(monotonic.saturating_sub(self.base.1).as_millis()).unwrap_or(i64::MAX);
         let drift_ms = wall_ms.wrapping_sub(self.base.0).cast_signed().saturating_sub(elapsed_ms);
         let is_alone = others_ms.is_empty();
+        let has_majority = others_ms.len() > 1;
         let mut assessment = assess(drift_ms, others_ms);
-        if self.was_confirmed && drift_ms.saturating_abs() <= ERROR_MS_MAX {
+        let is_unchanged = |before_ms: i64| drift_ms.abs_diff(before_ms) <= ERROR_MS_MAX.unsigned_abs();
+        if has_majority {
+            self.outvoted_drift_ms = assessment.is_skewed.then_some(drift_ms);
+        }
+        if assessment.other_ms != 0 && self.outvoted_drift_ms.is_some_and(is_unchanged) {
+            // The clock is still wrong when one of those that outvoted it is unreachable.
+            let correction_ms = assessment.other_ms;
+            assessment = ClockAssessment { is_skewed: true, correction_ms, ..ClockAssessment::default() };
+        } else if self.was_confirmed && is_unchanged(0) {
             // The local clock has not jumped since it was confirmed, so the conflicting clock is the wrong one.
             assessment.other_ms = 0;
         }
-        self.shared_jump.take_if(|(_, at)| monotonic.saturating_sub(*at) >= STABLE_PERIOD);
-        let jump_ms = if self.was_confirmed && drift_ms.saturating_abs() > ERROR_MS_MAX { drift_ms } else { 0 };
-        assessment.unsettled_ms = self.shared_jump.map_or(0, |(sum_ms, _)| sum_ms).saturating_add(jump_ms);
         if assessment.is_confirmed {
-            let shared_jump = if jump_ms == 0 { self.shared_jump } else { Some((assessment.unsettled_ms, monotonic)) };
-            *self = Self { was_confirmed: true, shared_jump, ..Self::new(wall_ms, monotonic) };
+            *self = Self { was_confirmed: true, ..Self::new(wall_ms, monotonic) };
         } else if !assessment.is_skewed {
             self.jumped = None;
         } else {
@@ -250,18 +255,13 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_jump_settles_when_it_is_undone_or_has_lasted() {
-        let mut watch = ClockWatch::new(0, Duration::ZERO);
-        let mut unsettled_ms = |second: u64, ahead_ms: u64| {
-            watch.observe(second * 1_000 + ahead_ms, Duration::from_secs(second), vec![0, 0]).unsettled_ms
-        };
-        assert_eq!(unsettled_ms(1, 10_000), 0, "the clock was corrected before its first confirmation");
-        assert_eq!(unsettled_ms(2, 70_000), 60_000);
-        assert_eq!(unsettled_ms(3, 10_000), 0);
-        assert_eq!(unsettled_ms(4, 70_000), 60_000);
-        assert_eq!(unsettled_ms(300, 90_000), 80_000);
-        assert_eq!(unsettled_ms(899, 90_000), 80_000);
-        assert_eq!(unsettled_ms(900, 90_000), 0);
+    fn an_outvoted_clock_stays_wrong_while_only_one_other_is_known() {
+        let seconds = Duration::from_secs;
+        let mut watch = ClockWatch::new(90_000, Duration::ZERO);
+        assert!(watch.observe(91_000, seconds(1), vec![-90_000, -90_000]).is_skewed);
+        let assessment = watch.observe(92_000, seconds(2), vec![-90_000]);
+        assert_eq!((assessment.is_skewed, assessment.correction_ms), (true, -90_000));
+        assert!(!watch.observe(3_000, seconds(3), vec![0]).is_skewed, "the clock was corrected");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use arqon_test_support::state_fixture;
 use bytes::Bytes;
 use wire::metadata_command::Command;
 
-use super::MetadataState;
+use super::{MetadataState, all_replicas};
 
 const TIME_MS: u64 = 1_700_000_000_000;
 /// Number of ids that an unsafe recovery skips.
@@ -775,6 +775,33 @@ fn format_18_matches_its_fixture() {
     let bytes = state_fixture("metadata-state-v18.bin", &state.encode());
     assert_eq!(bytes, state.encode());
     assert_eq!(MetadataState::decode(&bytes).unwrap().format(), 18);
+}
+
+/// The second revocation comes after the first one's `until`.
+#[test]
+fn format_19_matches_its_fixture() {
+    let mut state = state();
+    let replicas =
+        Vec::from_iter(all_replicas(&state.topic("acme", "a.jobs").unwrap().partitions[1]).map(|at| at.replica));
+    let kept = Some(wire::UnsafeGroup { group: 7, kept_offset: 5, replica: replicas[0], ..Default::default() });
+    let lost_voters = replicas[1..].to_vec();
+    let recover = wire::RecoverPartitionCommand { kept, replicas, lost_voters, is_complete: false, time_ms: TIME_MS };
+    let revoke = |id: &str, time_ms: u64| {
+        let until = time_ms / 1_000 + 1;
+        let tenant = "acme".to_owned();
+        let revocation =
+            wire::Revocation { tenant, id: id.into(), until, time_ms, open_ended: true, ..Default::default() };
+        Command::RevokeTokens(wire::RevokeTokensCommand { revocation: Some(revocation) })
+    };
+    let raise = Command::RaiseFormat(wire::RaiseFormatCommand { format: 19 });
+    for command in [raise, Command::RecoverPartition(recover), revoke("a", TIME_MS), revoke("b", 2 * TIME_MS)] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    let bytes = state_fixture("metadata-state-v19.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    let state = MetadataState::decode(&bytes).unwrap();
+    let recovered = &state.topic("acme", "a.jobs").unwrap().partitions[1];
+    assert_eq!((recovered.replicas.len(), recovered.survivor.is_some(), state.revocations().len()), (1, true, 2));
 }
 
 #[test]

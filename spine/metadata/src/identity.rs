@@ -26,6 +26,24 @@ fn revocation_matches(revocation: &wire::Revocation, tenant: &str, id: &str, sub
     revocation.tenant == tenant && revocation.id == id && revocation.subject == subject
 }
 
+fn has_expired(revocation: &wire::Revocation, time_ms: u64) -> bool {
+    revocation.until.saturating_mul(1_000) <= time_ms
+}
+
+/// If `added` does not fit, drops the oldest expired entry that makes it fit. Returns the entries of its tenant.
+fn free_slot(all: &mut Vec<wire::Revocation>, added: &wire::Revocation) -> usize {
+    let count = |all: &[wire::Revocation]| all.iter().filter(|known| known.tenant == added.tenant).count();
+    let is_tenant_full = count(all) >= limits::REVOCATION_COUNT_OF_TENANT;
+    let is_in_the_way = |known: &wire::Revocation| match is_tenant_full {
+        true => known.tenant == added.tenant,
+        false => all.len() >= limits::REVOCATION_COUNT_MAX,
+    };
+    if let Some(index) = all.iter().position(|known| is_in_the_way(known) && has_expired(known, added.time_ms)) {
+        all.remove(index);
+    }
+    count(all)
+}
+
 impl MetadataState {
     /// The most recently fetched keys of each identity provider.
     pub fn issuer_keys(&self) -> &Arc<Vec<wire::IssuerKeys>> {
@@ -47,8 +65,10 @@ impl MetadataState {
         let mut all = Vec::clone(&self.identity.keys);
         // Drop the keys of issuers that are no longer being fetched.
         all.retain(|keys| keys.heard_ms.saturating_add(2 * limits::ISSUER_KEYS_MS_MAX) > fetched.heard_ms);
+        // A command can be overtaken by a later one. Keys that are further ahead were fetched under a wrong clock.
+        let overtaken_ms_max = if self.format() >= Feature::HeldTime.format() { 60_000 } else { u64::MAX };
         match all.binary_search_by(|keys| keys.issuer.cmp(&fetched.issuer)) {
-            Ok(index) if all[index].heard_ms > fetched.heard_ms => {}
+            Ok(index) if (1..=overtaken_ms_max).contains(&all[index].heard_ms.saturating_sub(fetched.heard_ms)) => {}
             Ok(index) => all[index] = fetched,
             Err(_) if all.len() >= limits::ISSUER_COUNT_MAX => {
                 return Err(invalid("keys", format!("the limit of {} identity providers is reached", all.len())));
@@ -73,15 +93,16 @@ impl MetadataState {
             return Err(invalid(field, format!("{field} has {size} bytes, the limit is {limit}")));
         }
         let mut all = Vec::clone(&self.identity.revocations);
-        all.retain(|known| known.until.saturating_mul(1_000) > added.time_ms);
+        all.retain(|known| known.open_ended || !has_expired(known, added.time_ms));
         if let Some(index) =
             all.iter().position(|known| revocation_matches(known, &added.tenant, &added.id, &added.subject))
         {
             let known = all.remove(index);
             added.before = added.before.max(known.before);
             added.until = added.until.max(known.until);
+            added.open_ended |= known.open_ended;
         }
-        let of_tenant = all.iter().filter(|known| known.tenant == added.tenant).count();
+        let of_tenant = free_slot(&mut all, &added);
         if all.len() >= limits::REVOCATION_COUNT_MAX || of_tenant >= limits::REVOCATION_COUNT_OF_TENANT {
             let message = format!(
                 "the revocation list is full: {of_tenant} entries for tenant {:?}, {} in total; revoke by \
@@ -104,7 +125,7 @@ impl MetadataState {
         if all.len() == before {
             return Err(not_found("revocation of", if id.is_empty() { subject } else { id }));
         }
-        all.retain(|known| known.until.saturating_mul(1_000) > *time_ms);
+        all.retain(|known| known.open_ended || !has_expired(known, *time_ms));
         self.identity.revocations = Arc::new(all);
         Ok(())
     }

@@ -48,5 +48,5 @@ pub use members::{metadata_replica, replica_on, wanted_replicas};
 pub use replays::{has_same_topic_and_operator, listed_name, may_drive, replay_results};
 pub use state::{
     ExpectedTopic, KAFKA_SETTINGS_CONFLICT, MetadataState, QueuePartition, REPLICATION_DEFAULT, REQUIRE_APPROVAL,
-    Topic, dead_topic, requires_approval,
+    Topic, all_replicas, dead_topic, requires_approval,
 };

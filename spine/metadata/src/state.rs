@@ -13,6 +13,7 @@ mod lease_claims;
 mod node_settings;
 mod queue_placement;
 mod queue_settings;
+mod recovery;
 mod replication;
 mod schedules;
 mod schemas;
@@ -26,6 +27,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub use kafka::KAFKA_SETTINGS_CONFLICT;
 pub use node_settings::{REQUIRE_APPROVAL, requires_approval};
 pub use queue_placement::QueuePartition;
+pub use recovery::all_replicas;
 pub use topic_identity::ExpectedTopic;
 
 use arqon_proto::limits::PARTITION_TOTAL_MAX;
@@ -247,6 +249,7 @@ impl MetadataState {
             Some(Command::ExtendPartition(command)) => self.extend_partition(command.group).map(|()| None),
             Some(Command::ShrinkPartition(command)) => self.shrink_partition(&command).map(|()| None),
             Some(Command::UnsafeRecovery(command)) => self.recover_unsafely(command).map(|()| None),
+            Some(Command::RecoverPartition(command)) => self.recover_partition(command).map(|()| None),
             Some(Command::PreferLeader(command)) => self.prefer_leader(&command).map(|()| None),
             Some(Command::AlterTopic(command)) => self.alter_topic(&command).map(Some),
             Some(Command::UpdateGrowth(command)) => self.update_growth(&command).map(|()| None),

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use arqon_spine_core::clock::ERROR_MS_MAX;
 use tokio::{sync::oneshot, time::sleep};
 
 use super::Services;
@@ -38,9 +39,14 @@ impl Drop for Registration<'_> {
 impl Alarms {
     /// Runs until it is aborted.
     pub async fn run(services: Arc<dyn Services>) {
+        let mut last_ms = 0_u64;
         loop {
             sleep(CHECK_INTERVAL).await;
-            services.alarms().wake_due(services.times_ms().1);
+            let now_ms = services.times_ms().1;
+            // Deadlines from before a backward jump may be far too late.
+            let has_jumped_back = last_ms.saturating_sub(now_ms) > ERROR_MS_MAX.unsigned_abs();
+            services.alarms().wake_due(if has_jumped_back { u64::MAX } else { now_ms });
+            last_ms = now_ms;
         }
     }
 

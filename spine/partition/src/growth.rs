@@ -54,7 +54,7 @@ pub(super) fn status(replica: &Replica, older_workers: Option<bool>) -> Option<w
         return None;
     }
     let share = Limits::of(replica).queue.concurrency;
-    let now_ms = replica.services.now_ms();
+    let now_ms = replica.services.held_time_ms();
     let shared = replica.machine.lock();
     let state = &shared.state;
     let leased_count = state.live_queues().map(|(_, queue)| queue.leases().len()).max().unwrap_or(0);

@@ -28,6 +28,8 @@ pub struct PartitionMetrics {
     pub schema_refusal_count: AtomicU64,
     /// Batches and requests rejected by backpressure.
     pub overloaded_count: AtomicU64,
+    /// Reads of a local log that failed with an I/O error.
+    pub read_failure_count: AtomicU64,
     /// Jobs leased at this moment on partitions led here.
     pub leased_count: AtomicI64,
     /// Jobs handed out, first attempts and later ones.

@@ -411,6 +411,18 @@ impl Partition {
         self.parts.retention.trim(&self.parts.submissions, before, only_check).await
     }
 
+    /// At most how many events `trim` would delete, or else how many are beyond these limits. A limit of 0 is none.
+    pub async fn count_deletions(&self, trim: Option<TrimBefore>, age_ms: u64, size: u64) -> Result<u64, Error> {
+        let start = match trim {
+            Some(before) => self.parts.retention.start_after_trim(before).await?,
+            None => self.parts.retention.start_within(age_ms, size).await?,
+        };
+        let end = self.group().readable().borrow().next_offset;
+        let count = start.min(end).0.saturating_sub(self.replica().first_offset().0);
+        let compacted = self.parts.compactor.status().map(|it| it.record_count + end.0.saturating_sub(it.end));
+        Ok(count.min(compacted.unwrap_or(u64::MAX)))
+    }
+
     /// Starts or awaits a compaction pass.
     pub async fn compact(&self, request: &wire::CompactRequest) -> Result<wire::CompactTopicResponse, Error> {
         self.parts.compactor.request(&self.parts.submissions.downgrade(), request.ticket).await

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use arqon_proto::{Feature, Offset, PartitionId, Term, TopicClass, wire};
+use arqon_proto::{Feature, Offset, PartitionId, Term, TopicClass, limits, wire};
 use arqon_raft::{Group, ProposeError, Status};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
@@ -278,6 +278,12 @@ impl Replica {
         self.services.is_clock_trusted() && !self.settings().is_held_by_restore
     }
 
+    /// Whether the log has entries that were written under a clock that has since been set back. Takes the state lock.
+    pub(super) fn has_future_timestamps(&self) -> bool {
+        let last_ms = self.machine.lock().state.last_time_ms();
+        last_ms.saturating_sub(self.services.now_ms()) > limits::CLOCK_SKEW_MS_MAX
+    }
+
     /// Attempts before a job is dead-lettered.
     pub(super) fn attempts_max(&self) -> u32 {
         self.settings().attempts_max
@@ -393,6 +399,11 @@ impl Replica {
                 ErrorKind::OutOfRange { log_start: log_start.0 },
                 format_args!("{} starts at offset {log_start}; earlier records have been trimmed", self.name()),
             ),
+            ReadError::Damaged { first, last, .. } if self.group.may_be_repaired() => {
+                let name = self.name();
+                let message = format_args!("offsets {first} to {last} of {name} are being repaired from other nodes");
+                error(ErrorKind::Overloaded, message).retry_after(DISK_RETRY_MS)
+            }
             ReadError::Damaged { first, last, .. } => error(
                 ErrorKind::Damaged,
                 format_args!("offsets {first} to {last} of {} do not match their checksum on this node", self.name()),
@@ -401,6 +412,7 @@ impl Replica {
             // The records are committed, so a later attempt or another leader can read them.
             ReadError::Io(cause) => {
                 tracing::warn!(partition = self.name(), error = %cause, "reading the log failed");
+                crate::metrics::add(&self.metrics.read_failure_count, 1);
                 let message = format_args!("this node cannot read {} from its disk: {cause}", self.name());
                 error(ErrorKind::Overloaded, message).retry_after(DISK_RETRY_MS)
             }

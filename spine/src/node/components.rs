@@ -8,7 +8,7 @@ use arqon_spine_api::{Api, Dependencies};
 use arqon_spine_cluster::{
     backup::Backups,
     cluster::{
-        Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys,
+        Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys, Trust,
         restore_preferred_leaders, run_key_spreads, run_queue_growth, run_upkeep, track_lost_quorums,
         track_remote_leaders, watch_disk,
     },
@@ -99,6 +99,7 @@ impl Components {
             capacity: capacity.clone(),
             readiness: readiness.clone(),
             membership: Arc::new(Membership::new(router.clone())),
+            trust: Arc::new(Trust::new(router.clone(), certificates.is_some())),
             program: config.program.clone(),
             settings: resources.settings.clone(),
         });
@@ -188,6 +189,7 @@ impl Components {
             router: self.router.clone(),
             store: self.resources.store.clone(),
             health: self.health.clone(),
+            reports: self.reports.clone(),
             capacity: self.resources.capacity.clone(),
             certificates: self.resources.certificates.clone(),
             operators: self.operators.clone(),
@@ -252,6 +254,8 @@ impl Components {
             supervisor.spawn("disk watch", watch_disk(monitor.clone(), store.clone(), stopping.clone())),
             supervisor.spawn("node addresses", follow_nodes(router.clone(), configured.as_slice().into())),
             supervisor.spawn("health checks", monitor.clone().run(stopping.clone())),
+            supervisor.spawn("held time", monitor.clone().save_time()),
+            supervisor.spawn("trust checks", reports.trust.clone().run()),
             supervisor.spawn("readiness", self.readiness.clone().run(reports.clone())),
             supervisor.spawn("verdict log", verdict_log),
             supervisor.spawn("operator stops", resources.stops.clone().run()),
@@ -310,7 +314,7 @@ async fn watch_certificates(
         if let Some(peer) = certificates.reload() {
             host.set_tls(peer);
         }
-        certificates.warn_of_expiry(health.now_seconds());
+        certificates.warn_of_expiry(health.clock.now_seconds());
         tokio::select! {
             () = sleep(CERTIFICATE_INTERVAL) => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,

@@ -67,7 +67,8 @@ impl OperatorTracker {
             let mut index = None;
             for batch in &batches {
                 let is_past = batch.header.base_offset.0 < past_end;
-                let left = self.operators.follow(batch, seen(batch.header.time_ms, self.health.now_ms(), is_past));
+                let left =
+                    self.operators.follow(batch, seen(batch.header.time_ms, self.health.clock.now_ms(), is_past));
                 self.revoke_leases(left, &mut index).await;
                 next = next.max(batch.header.next_offset().0);
             }

@@ -70,19 +70,19 @@ impl NodeServices {
 
 impl ClockServices for NodeServices {
     fn now_ms(&self) -> u64 {
-        self.health.now_ms()
+        self.health.clock.now_ms()
     }
 
     fn times_ms(&self) -> (u64, u64) {
-        self.health.times_ms()
+        self.health.clock.times_ms()
     }
 
-    fn retention_time_ms(&self) -> u64 {
-        self.health.retention_time_ms()
+    fn held_time_ms(&self) -> u64 {
+        self.health.clock.held_time_ms()
     }
 
     fn is_clock_trusted(&self) -> bool {
-        !self.health.is_clock_skewed()
+        self.health.clock.is_trusted()
     }
 
     fn alarms(&self) -> &Alarms {
@@ -331,7 +331,7 @@ impl MetadataServices for NodeServices {
             name: spec.name.clone(),
             number: replay.number,
             part: Some(part),
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
         };
         let router = self.router.clone();
         Box::pin(async move { running(&router)?.metadata.submit(Command::FinishReplayPart(command)).await })

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use arqon_admin_port::Access;
 use arqon_spine_cluster::{
     cluster::{Reports, stop_blocker},
-    routing::{Router, halted::halted_partitions},
+    routing::halted::halted_partitions,
 };
 use axum::{
     extract::State,
@@ -72,30 +72,28 @@ pub(crate) async fn serve(
     arqon_admin_port::serve(listener, access, router, connection_count_max, stopped).await;
 }
 
-/// `status`, followed by one line for each partition that a panic has stopped.
-fn with_halted(status: &str, router: &Router) -> String {
-    let halted = halted_partitions(router).into_iter().map(|halted| format!("{halted}\n"));
-    std::iter::once(format!("{status}\n")).chain(halted).collect()
-}
-
+/// `ok`, followed by one line for each partition that has stopped.
 async fn healthy(State(admin_state): State<Arc<AdminState>>) -> String {
-    admin_state.admin.get().map_or_else(|| "ok\n".to_owned(), |admin| with_halted("ok", &admin.reports.router))
+    let halted = admin_state.admin.get().into_iter().flat_map(|admin| halted_partitions(&admin.reports.router));
+    std::iter::once("ok\n".to_owned()).chain(halted.map(|halted| format!("{halted}\n"))).collect()
 }
 
 async fn ready(State(admin_state): State<Arc<AdminState>>) -> Response {
     let Some(admin) = admin_state.admin.get() else { return admin_state.starting_response() };
-    match admin.reports.readiness.not_ready() {
-        None => (StatusCode::OK, with_halted("ready", &admin.reports.router)).into_response(),
-        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
-    }
+    respond(&admin.reports, admin.reports.readiness.not_ready(), "ready")
+}
+
+/// The failure or else `success`, followed by one line for each other problem of this node.
+fn respond(reports: &Reports, failure: Option<String>, success: &str) -> Response {
+    let code = if failure.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    let first = failure.unwrap_or_else(|| success.to_owned());
+    let problems = reports.problems().into_iter().flat_map(|(_, lines)| lines).filter(|line| *line != first);
+    (code, std::iter::once(first.clone()).chain(problems).map(|line| line + "\n").collect::<String>()).into_response()
 }
 
 async fn may_stop(State(admin_state): State<Arc<AdminState>>) -> Response {
     let Some(admin) = admin_state.admin.get() else { return admin_state.starting_response() };
-    match stop_blocker(&admin.reports).await {
-        None => (StatusCode::OK, "this node may be stopped\n".to_owned()).into_response(),
-        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
-    }
+    respond(&admin.reports, stop_blocker(&admin.reports).await, "this node may be stopped")
 }
 
 async fn show_metrics(State(admin_state): State<Arc<AdminState>>) -> Response {

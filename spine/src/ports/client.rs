@@ -184,7 +184,7 @@ async fn handshake(port: &ClientPort, reader: &mut FrameReader) -> Result<(Sessi
 }
 
 fn welcome(port: &ClientPort, session: &Session, version: u32) -> wire::Welcome {
-    let lifetime = Duration::from_secs(session.expires_at.saturating_sub(port.health.now_seconds()));
+    let lifetime = Duration::from_secs(session.expires_at.saturating_sub(port.health.clock.now_seconds()));
     wire::Welcome {
         version,
         cluster: port.cluster.clone(),

@@ -13,9 +13,10 @@ use arqon_spine_cluster::{
         Router,
         forward::{derive_here, produce_here},
         leader_requests::{
-            AddGroup, ChangeConsumers, Compact, DeadLetters, DeleteGroup, FeedReplay, FindOffset, FindResults,
-            FindSteps, LeaderRequest, ListConsumers, ObserveApp, ObserveCanary, OpenJobs, PauseQueue, ReadBackup,
-            ReadCanaryResults, ReadRig, RelayFailedResults, RenewWorker, ScheduleStates, SyncConsumer, Trim,
+            AddGroup, ChangeConsumers, Compact, CountDeletions, DeadLetters, DeleteGroup, FeedReplay, FindOffset,
+            FindResults, FindSteps, LeaderRequest, ListConsumers, ObserveApp, ObserveCanary, OpenJobs, PauseQueue,
+            ReadBackup, ReadCanaryResults, ReadRig, RelayFailedResults, RenewWorker, ScheduleStates, SyncConsumer,
+            Trim,
         },
         statuses::PartitionStatuses,
     },
@@ -26,10 +27,10 @@ use arqon_spine_core::{
     peer::{
         Body, Rpc,
         requests::{
-            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetArchiveReport, GetClientCaches, GetCommitted,
-            GetHealth, GetIdentity, GetReplicaStatus, GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode,
-            LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RelayReport, ReviewCanary, RoutedProduce,
-            StartArchiveCheck, SubmitCommand, TransferLeader, UploadAgain,
+            AnnounceShutdown, AnnounceStop, AnnounceTransfers, BackUpNow, Derive, GetArchiveReport, GetClientCaches,
+            GetCommitted, GetHealth, GetIdentity, GetReplicaLog, GetReplicaStatus, GetReport, GetStatus, GetUsage,
+            HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RelayReport,
+            ReviewCanary, RoutedProduce, StartArchiveCheck, SubmitCommand, TransferLeader, UploadAgain,
         },
     },
 };
@@ -134,6 +135,11 @@ impl PeerPort {
             UploadAgain::KIND => UploadAgain::reply(Ok::<_, String>(
                 Box::pin(self.archive.upload_again(&UploadAgain::read(request)?)).await,
             )),
+            BackUpNow::KIND => BackUpNow::reply(self.archive.back_up_now(&BackUpNow::read(request)?.partitions).await),
+            GetReplicaLog::KIND => {
+                GetReplicaLog::reply(self.router.replicas.log_of(GetReplicaLog::read(request)?.0[0].into()))
+            }
+            CountDeletions::KIND => self.handle_as_leader::<CountDeletions>(request).await,
             ReadBackup::KIND => self.handle_as_leader::<ReadBackup>(request).await,
             ObserveApp::KIND => self.handle_as_leader::<ObserveApp>(request).await,
             ObserveCanary::KIND => self.handle_as_leader::<ObserveCanary>(request).await,

@@ -26,6 +26,11 @@ impl Firings {
                 state.skip_reason.clone_from(&skip.reason);
             }
         }
+        for firing in &command.rewound_firings {
+            if let Some(state) = self.0.get_mut(&firing.schedule) {
+                state.time_ms = state.time_ms.min(firing.time_ms);
+            }
+        }
         command.forgotten_schedules.iter().for_each(|name| drop(self.0.remove(name)));
     }
 

@@ -754,3 +754,33 @@ fn format_18_time_index_matches_its_fixture() {
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(Vec::from_iter(state.time_index().bounds(0..11)), [(0..2, i64::MAX), (2..8, 9), (8..11, 5)]);
 }
+
+/// Job 2 is submitted under a clock that is a month ahead.
+#[test]
+fn format_19_time_hold_matches_its_fixture() {
+    use arqon_proto::{encode_job_stamps, wire};
+    const MONTH_MS: u64 = 30 * 86_400_000;
+    let apply = |state: &mut PartitionState, mut batch: Batch, offset, time_ms| {
+        batch.header.base_offset = Offset(offset);
+        batch.header.time_ms = time_ms;
+        state.apply(&batch).unwrap();
+    };
+    let job = |id: u8| {
+        let mut batch = data(0, 0, 0, 1, 0);
+        batch.set_stamps(encode_job_stamps([Some(wire::JobStamp { id: vec![id; 16].into(), ..Default::default() })]));
+        batch
+    };
+    let hold = |time_ms| control(ControlRecord { held_time_ms: Some(time_ms), ..Default::default() });
+    let known = |state: &PartitionState| [1, 2].map(|id| state.jobs().offset_of_id(&[id; 16]));
+    let mut state = after([commands("", vec![Command::RaiseFormat(wire::RaiseFormatCommand { format: 19 })])]);
+    apply(&mut state, job(1), 0, 1_000);
+    apply(&mut state, hold(2_000), 1, MONTH_MS);
+    apply(&mut state, job(2), 1, MONTH_MS);
+    let bytes = state_fixture("partition-state-v19.bin", &state.checkpoint());
+    assert_eq!(bytes, state.checkpoint());
+    let mut state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!((state.held_time_ms(), known(&state)), (Some(2_000), [Some(0), Some(1)]));
+    apply(&mut state, hold(0), 2, MONTH_MS);
+    apply(&mut state, job(3), 2, MONTH_MS);
+    assert_eq!((state.held_time_ms(), known(&state)), (None, [None, Some(1)]), "the time is accepted");
+}

@@ -110,6 +110,12 @@ impl Ids {
         None
     }
 
+    /// Counts the ids of the jobs from `offset` on as registered at `time_ms`.
+    fn renew(&mut self, offset: u64, time_ms: u64) {
+        let recent = self.in_order.iter_mut().rev().take_while(|(_, id)| self.first.get(id) >= Some(&offset));
+        recent.for_each(|(created_ms, _)| *created_ms = time_ms.max(*created_ms));
+    }
+
     fn expire(&mut self, time_ms: u64) {
         let is_old = |ids: &Self| {
             let (created_ms, _) = ids.in_order.front()?;
@@ -142,6 +148,11 @@ impl Jobs {
         }
         self.ids.expire(time_ms);
         known
+    }
+
+    /// Keeps the ids of the jobs from `offset` on as if they had been submitted at `time_ms`.
+    pub(crate) fn renew_ids(&mut self, offset: u64, time_ms: u64) {
+        self.ids.renew(offset, time_ms);
     }
 
     /// Indexes the jobs that can expire. One that is written after its expiry, as by a restore, stays available to replays.

@@ -28,7 +28,8 @@
 //! ```
 //!
 //! This code is deterministic, with no clock, randomness or I/O: replicas that applied the same entries have
-//! byte-identical checkpoints. Time-dependent logic (producer expiry) uses batch timestamps.
+//! byte-identical checkpoints. Producers and job ids expire by batch timestamps, or by the held time that the leader
+//! logs while those are ahead of it.
 
 mod archive;
 mod artifacts;
@@ -198,6 +199,7 @@ pub struct PartitionState {
     archived: Option<Archived>,
     compacted: Option<Compacted>,
     time_index: TimeIndex,
+    time_hold: Option<wire::TimeHold>,
     /// 0 until the format is first raised.
     format: u32,
 }
@@ -273,6 +275,7 @@ impl PartitionState {
                 self.format = self.format.max(raise.format);
             }
         }
+        record.held_time_ms.into_iter().for_each(|time_ms| self.hold_time(time_ms, header));
         record.forgotten.iter().for_each(|queue| self.results.forget(queue));
         self.partition_count_min = self.partition_count_min.max(record.partition_count_min);
         self.write_fence = self.write_fence.max(record.write_fence);
@@ -312,6 +315,15 @@ impl PartitionState {
         let apply = |change| self.consumers.apply_kafka(change, self.last_time_ms);
         outcome.accepted_kafka_changes = record.kafka_groups.into_iter().map(apply).collect();
         outcome.encode_to_vec().into()
+    }
+
+    /// Starts, advances or ends the hold. At its end the time may leap ahead, and must not take recent job ids with it.
+    fn hold_time(&mut self, time_ms: u64, header: &Header) {
+        let offset = self.time_hold.take().map_or(header.base_offset.0, |hold| hold.offset);
+        match time_ms {
+            0 => self.jobs.renew_ids(offset, header.time_ms),
+            _ => self.time_hold = Some(wire::TimeHold { time_ms, offset }),
+        }
     }
 
     /// The log start never moves back, even if a leader with older state requests it.
@@ -370,7 +382,8 @@ impl PartitionState {
         if header.has_producer() {
             self.producers.record(header);
         }
-        self.producers.expire(header.time_ms);
+        let time_ms = self.held_time_ms().unwrap_or(header.time_ms);
+        self.producers.expire(time_ms);
         self.compacted.iter_mut().for_each(|compacted| compacted.record_data(header));
         if let Some(highest_ms) = header.highest_timestamp_ms() {
             self.time_index.insert(
@@ -385,9 +398,9 @@ impl PartitionState {
         let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
         self.artifacts.record(header.base_offset.0, &jobs);
         if self.format >= Feature::ExpiryIndex.format() {
-            self.jobs.record_expiring(header.base_offset.0, header.time_ms, &jobs);
+            self.jobs.record_expiring(header.base_offset.0, time_ms, &jobs);
         }
-        let known = self.jobs.record(header.base_offset.0, header.time_ms, &jobs);
+        let known = self.jobs.record(header.base_offset.0, time_ms, &jobs);
         if known.is_empty() { Bytes::new() } else { JobsOutcome { known }.encode_to_vec().into() }
     }
 
@@ -485,6 +498,11 @@ impl PartitionState {
     /// Time of the newest batch in ms since 1970.
     pub fn last_time_ms(&self) -> u64 {
         self.last_time_ms
+    }
+
+    /// The time by which producers and job ids expire, while it is not that of the batches.
+    pub fn held_time_ms(&self) -> Option<u64> {
+        self.time_hold.map(|hold| hold.time_ms)
     }
 
     /// Bounds on the Kafka timestamps of the records that were stored from format 18 on.
@@ -600,6 +618,7 @@ impl PartitionState {
             archive: self.archived.as_ref().map(Archived::encode),
             compaction: self.compacted.as_ref().map(Compacted::encode),
             time_index: self.time_index.0.clone(),
+            time_hold: self.time_hold,
         };
         let mut out = state.encode_to_vec();
         if !planted::has(Bug::SequencesNotInCheckpoint) {
@@ -636,6 +655,7 @@ impl PartitionState {
             archived: state.archive.map(Archived::decode),
             compacted: state.compaction.map(Compacted::decode),
             time_index: TimeIndex(state.time_index),
+            time_hold: state.time_hold,
             format: state.format,
         })
     }

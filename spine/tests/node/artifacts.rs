@@ -6,12 +6,11 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::Claims;
+use arqon_proto::wire;
 use arqon_sdk::{
     Artifact, Client, From, NewEvent, Options, ProducerOptions, TopicOptions, WorkerOptions, wire::ErrorCode,
 };
-use arqon_spine::{Listeners, Node};
-use arqon_test_cluster::{Cluster, until};
+use arqon_test_cluster::{Cluster, authorized, now_seconds, until};
 
 const JOBS: &str = "a.jobs";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -153,17 +152,14 @@ async fn an_artifact_is_kept_for_as_long_as_its_job() {
     }
     let jobs = early.producer(JOBS, ProducerOptions::default()).await.unwrap();
     jobs.publish(NewEvent::new("x").artifact(&artifacts[0])).await.unwrap();
-    cluster.stop(0).await;
-    let config = cluster.configs[0].clone();
-    let clock = cluster.clocks[0].clone();
-    clock.set_ahead_ms(10 * DAY.as_millis() as i64);
-    let listeners = Listeners::bind(&cluster.addresses[0]).unwrap();
-    cluster.nodes[0] = Some(Node::start_with_clock(config, listeners, clock).await.unwrap());
-    cluster.wait_ready().await;
+    cluster.reboot_with_clocks_ahead(10 * DAY.as_millis() as i64).await;
+    let token = cluster.lasting_token();
+    let clock_ms = (now_seconds() + 10 * DAY.as_secs()) * 1_000;
+    cluster.control(0).await.accept_time(authorized(wire::AcceptTimeRequest { clock_ms }, &token)).await.unwrap();
+    // A node looks for unreferenced artifacts soon after it starts, and then rarely.
+    cluster.reboot_with_clocks_ahead(10 * DAY.as_millis() as i64).await;
 
-    let claims = cluster.claims("acme", &["*:*"]);
-    let claims = Claims { exp: claims.exp + 10 * DAY.as_secs(), role: "admin".into(), ..claims };
-    let options = Options::new([cluster.addresses[0].client.to_string()], cluster.signer.mint(&claims).unwrap());
+    let options = Options::new([cluster.addresses[0].client.to_string()], token);
     let late = Client::connect(options).await.unwrap();
     until("the unreferenced artifact is dropped", async || {
         late.list_offsets("b.artifacts", 0, From::Earliest).await.unwrap() > 0

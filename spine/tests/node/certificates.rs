@@ -83,3 +83,17 @@ async fn a_node_with_the_wrong_token_key_reports_it_and_gives_up_leadership() {
     }
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_connections_do_not_lock_administrators_out() {
+    let cluster = Cluster::start_with(1, Some(&Certificates::generate())).await;
+    let mut silent = Vec::new();
+    for _ in 0..300 {
+        silent.push(tokio::net::TcpStream::connect(cluster.addresses[0].control).await.unwrap());
+    }
+    assert_eq!(cluster.status(0).await.answered_by, 1);
+    let is_open = silent[0].try_read(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
+    assert!(is_open, "the response did not wait for a handshake to time out");
+    drop(silent);
+    cluster.shutdown().await;
+}

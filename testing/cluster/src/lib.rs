@@ -313,6 +313,26 @@ impl Cluster {
         self.nodes[index] = Some(started(Node::start(self.configs[index].clone())).await);
     }
 
+    /// Stops all nodes, and starts them with clocks that are this far ahead.
+    pub async fn reboot_with_clocks_ahead(&mut self, ahead_ms: i64) {
+        join_all(self.nodes.drain(..).flatten().map(Node::shutdown)).await;
+        let starting = (0..self.configs.len()).map(|index| {
+            self.clocks[index].set_ahead_ms(ahead_ms);
+            let listeners = Listeners::bind(&self.addresses[index]).unwrap();
+            started(Node::start_with_clock(self.configs[index].clone(), listeners, self.clocks[index].clone()))
+        });
+        self.nodes = join_all(starting).await.into_iter().map(Some).collect();
+        self.wait_ready().await;
+    }
+
+    /// The token of a tenant's and the cluster's administrator, valid under clocks that are up to a year off.
+    pub fn lasting_token(&self) -> String {
+        let claims = self.claims("acme", &["admin:cluster"]);
+        let year = 366 * 86_400;
+        let claims = Claims { iat: claims.iat - year, exp: claims.exp + year, role: "admin".into(), ..claims };
+        self.signer.mint(&claims).unwrap()
+    }
+
     pub async fn shutdown(mut self) {
         for node in self.nodes.drain(..).flatten() {
             node.shutdown().await;

@@ -99,3 +99,4 @@ class ArqonBus(Side):
         self.brokers.environment |= {"LD_PRELOAD": library, "FAKETIME": "+8d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
         self.close()
         self.brokers.restart()
+        self.brokers.run("cluster", "accept-time", "--yes")

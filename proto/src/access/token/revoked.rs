@@ -22,10 +22,11 @@ impl Revoked {
         let mut all = HashMap::<String, TenantRevocations>::new();
         for revocation in revocations {
             let tenant = all.entry(revocation.tenant.clone()).or_default();
+            let until = if revocation.open_ended { u64::MAX } else { revocation.until };
             if revocation.id.is_empty() {
-                tenant.subjects.insert(revocation.subject.clone(), (revocation.before, revocation.until));
+                tenant.subjects.insert(revocation.subject.clone(), (revocation.before, until));
             } else {
-                tenant.ids.insert(revocation.id.clone(), revocation.until);
+                tenant.ids.insert(revocation.id.clone(), until);
             }
         }
         Self(all)

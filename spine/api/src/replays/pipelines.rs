@@ -45,7 +45,7 @@ impl ReplayApi {
             return Err(error(ErrorKind::NotFound, message).about("name"));
         }
         let mut driver = driver.unwrap_or_default();
-        driver.time_ms = self.health.now_ms();
+        driver.time_ms = self.health.clock.now_ms();
         driver.waits_for = truncated(&driver.waits_for, WAITS_FOR_SIZE_MAX).to_owned();
         // A client that waits for the lease writes nothing.
         if may_drive(&before, &driver) {

@@ -98,7 +98,7 @@ impl DrainMonitor {
         if let Some(operator) = self.unapproved_operator(&app.tenant, version) {
             return Some(format!("the approval of {operator} for production was withdrawn"));
         }
-        if self.health.now_ms() >= version.deadline_ms {
+        if self.health.clock.held_time_ms() >= version.deadline_ms {
             return Some("the deadline for draining has passed".to_owned());
         }
         let queues = observe_jobs(&self.router, &app.tenant, version).await;
@@ -126,7 +126,7 @@ impl DrainMonitor {
             version: version.version.clone(),
             since_ms: version.since_ms,
             reason,
-            time_ms: self.health.now_ms(),
+            time_ms: self.health.clock.now_ms(),
         };
         if let Err(error) = self.router.metadata.submit_once(Command::EndDrain(end.clone())).await {
             tracing::debug!(error = error.message, "cannot retire an app version");

@@ -76,6 +76,8 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("RepairArchive", Repair, &[]),
     ("DisableArchive", Ordinary, &[]),
     ("ReleaseRetention", Ordinary, &[]),
+    ("AcceptTime", Repair, &[]),
+    ("RecoverPartition", Repair, &["/tenant", "/topic", "/partition"]),
     // It changes nothing, but a backup reads the data of all tenants.
     ("BackUpMetadata", Repair, &[]),
 ];
@@ -105,6 +107,7 @@ const READS: &[&str] = &[
     "ListTenants",
     "ListTopics",
     "PlanRebalance",
+    "PreviewDeletion",
     "ReadAudit",
     "ReadBackup",
 ];

@@ -44,7 +44,7 @@ impl Backups {
 
     /// Restarts the check without pauses, and returns the time. `None` unless this node is the metadata leader.
     pub fn request_check(&self, suspects: &[String]) -> Option<u64> {
-        let time_ms = self.health.now_ms();
+        let time_ms = self.health.clock.now_ms();
         self.with_check(|status| {
             status.requested.get_or_insert_default().extend(suspects.iter().cloned());
             status.is_idle = false;
@@ -133,7 +133,7 @@ impl Backups {
         requested: Option<BTreeSet<String>>,
         read_losses: &BTreeSet<String>,
     ) -> Result<wire::ArchiveCheck, Error> {
-        let time_ms = self.health.now_ms();
+        let time_ms = self.health.clock.now_ms();
         self.node.set_sources(&state.sources)?;
         let archive = self.node.archive();
         restore_owner(&archive, state.id).await?;

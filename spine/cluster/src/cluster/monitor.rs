@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Health, health::PeerHealth};
+use super::{Health, health::PeerHealth, time::PeerTime};
 use crate::routing::{Router, halted::record_local_halted};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -37,6 +37,26 @@ const UNFIT_ELECTION_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of leadership transfers that a node makes at a time.
 const TRANSFER_COUNT_MAX: usize = 64;
 
+/// Reads count as failing once they have failed before this many of the last 64 checks.
+const FAILED_CHECK_COUNT_MIN: u32 = 3;
+
+/// The recent failures of reads from the local logs.
+#[derive(Default)]
+struct ReadFailures {
+    count: u64,
+    /// One bit for each check: whether the count had grown.
+    checks: u64,
+}
+
+impl ReadFailures {
+    /// Takes the number of failures so far, and returns whether reads keep failing.
+    fn check(&mut self, count: u64) -> bool {
+        self.checks = self.checks << 1 | u64::from(count > self.count);
+        self.count = count;
+        self.checks.count_ones() >= FAILED_CHECK_COUNT_MIN
+    }
+}
+
 /// The background task that exchanges health reports with the other nodes.
 pub struct HealthMonitor {
     pub router: Arc<Router>,
@@ -49,6 +69,7 @@ impl HealthMonitor {
     pub async fn run(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
         let mut due = Instant::now();
         let mut was_unfit = false;
+        let mut reads = ReadFailures::default();
         loop {
             tokio::select! {
                 () = sleep_until(due) => {}
@@ -60,12 +81,13 @@ impl HealthMonitor {
             record_local_halted(&self.router);
             self.capacity.divide_files();
             let (reports, token_keys) = self.poll_health().await.into_iter().unzip();
-            self.health.record(reports);
+            self.health.record(reports, self.router.others().len() + 1);
+            self.health.has_failing_reads.store(reads.check(self.router.replicas.read_failure_count()), Relaxed);
             self.health.token_keys.record(token_keys);
             let metadata = &self.router.metadata;
             let is_metadata_stale = metadata.is_outdated() || metadata.group().stopped().is_some();
             self.health.is_metadata_stale.store(is_metadata_stale, Relaxed);
-            let is_unfit = self.health.is_clock_skewed() || metadata.is_outdated();
+            let is_unfit = self.health.clock.is_skewed() || metadata.is_outdated();
             if is_unfit || was_unfit {
                 // Includes groups opened since the last check.
                 for group in self.groups() {
@@ -75,9 +97,18 @@ impl HealthMonitor {
             was_unfit = is_unfit;
             // Followers with space commit without a leader whose own disk is nearly full.
             let is_disk_low = self.health.space().state != SpaceState::Enough;
-            if is_unfit || is_disk_low || is_metadata_stale || self.health.token_keys.lacking() > 0 {
+            let has_bad_disk = is_disk_low || self.health.has_failing_reads.load(Relaxed);
+            if is_unfit || has_bad_disk || is_metadata_stale || self.health.token_keys.lacking() > 0 {
                 self.step_down().await;
             }
+        }
+    }
+
+    /// Keeps the held time on the disk. This is not part of [`Self::run`], which a slow disk must not delay.
+    pub async fn save_time(self: Arc<Self>) {
+        loop {
+            self.health.clock.save().await;
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 
@@ -101,10 +132,10 @@ impl HealthMonitor {
             let report = call_with_timeout::<GetHealth>(RESPONSE_TIMEOUT, &self.router.host, node, &()).await.ok()?;
             self.router.halted.note(node, &report.halted);
             self.router.metadata.admission().note(node, &report);
+            // Assume that the other node read its clock halfway through the round trip.
+            let at = started + started.elapsed() / 2;
             let peer = PeerHealth {
-                // Assume that the other node read its clock halfway through the round trip.
-                at: started + started.elapsed() / 2,
-                wall_ms: report.wall_ms,
+                time: PeerTime { at, wall_ms: report.wall_ms, held: report.held_time },
                 is_disk_low: report.is_disk_low,
                 disk_headroom: report.disk_headroom.unwrap_or(if report.is_disk_low { 0 } else { i64::MAX }),
                 is_skewed: report.is_skewed,
@@ -177,6 +208,13 @@ fn spread<T>(groups: impl Iterator<Item = (Vec<NodeId>, T)>) -> Vec<(T, NodeId)>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_repeated_read_failures_count_and_only_for_a_while() {
+        let mut reads = ReadFailures::default();
+        assert_eq!([100, 100, 101, 102].map(|count| reads.check(count)), [false, false, false, true]);
+        assert_eq!((0..100).take_while(|_| reads.check(102)).count(), 60);
+    }
 
     /// Placement may give all groups of a node the same two candidates.
     #[test]

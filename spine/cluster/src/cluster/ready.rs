@@ -373,7 +373,7 @@ fn removal_advice(node: NodeId, replica: u64) -> String {
 }
 
 /// Explains a certificate-related connection failure to the administrator.
-fn certificate_problem(reason: &str) -> Option<String> {
+pub(super) fn certificate_problem(reason: &str) -> Option<String> {
     if reason.contains("invalid peer certificate") {
         return Some(format!("this node rejects its certificate, see tls.ca_file: {reason}"));
     }

@@ -144,7 +144,7 @@ impl UnsafeRecovery {
         }
         if !is_lost(&metadata, &lost) {
             let problem = "a quorum has survived; start the remaining nodes, and replace the lost ones with `arqon cluster \
-             decommission`";
+             decommission`; for a partition without a quorum, use `arqon cluster recover-partition`";
             return Err(argument_error("--lost", problem.to_owned()));
         }
         let mut recovery =

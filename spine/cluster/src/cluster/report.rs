@@ -1,6 +1,7 @@
 //! Status reports that nodes exchange.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -17,13 +18,13 @@ use arqon_spine_core::{
 };
 use arqon_spine_metadata::{metadata_replica, replica_on};
 use arqon_spine_partition::Partition;
+use arqon_storage::SpaceState;
 
 use super::{
-    Health, Membership, Readiness,
+    Health, Membership, Readiness, Trust,
     ready::{can_vote, is_sole_voter_on},
-    shortfall::{lost_quorums, under_replication},
 };
-use crate::routing::{Router, halted::halted_partitions};
+use crate::routing::Router;
 
 /// Timeout for another node's status report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,37 +36,13 @@ pub struct Reports {
     pub capacity: Arc<Capacity>,
     pub readiness: Arc<Readiness>,
     pub membership: Arc<Membership>,
+    pub trust: Arc<Trust>,
     /// Version of the binary that runs the node.
     pub program: String,
     pub settings: wire::NodeSettings,
 }
 
 impl Reports {
-    fn problems(&self) -> Vec<String> {
-        let mut problems =
-            [self.router.replicas.problems(), self.router.replicas.damage(), self.health.problems()].concat();
-        problems.extend(halted_partitions(&self.router).iter().map(ToString::to_string));
-        problems.extend(self.capacity.shortage().into_iter().chain(self.capacity.connection_problem()));
-        if let Some(reason) = self.router.metadata.group().status().stopped {
-            problems.push(format!("the metadata group has stopped: {reason}"));
-        }
-        if self.health.is_slow.load(Ordering::Relaxed) {
-            problems.push("slow disk: flushes take over 500 ms, so this node gives up leadership".to_owned());
-        }
-        let now = self.health.now_seconds();
-        problems.extend(self.readiness.certificates().into_iter().flat_map(|certificates| certificates.problems(now)));
-        problems.extend(self.readiness.cut_off());
-        let metadata = &self.router.metadata;
-        let published = metadata.published();
-        problems.extend(metadata.freshness_problem());
-        problems.extend(lost_quorums(&self.router, &published.state).into_iter().map(|lost| lost.problem));
-        problems.extend(under_replication(&published.state).filter(|_| metadata.group().is_ready()));
-        problems.extend(self.router.host.relayed_peers().into_iter().map(|(node, relay)| {
-            format!("no direct link to node {node}, so its traffic goes through node {relay}; check the network")
-        }));
-        problems
-    }
-
     /// This node's status report.
     pub fn own(&self) -> Report {
         let published = self.router.metadata.published();
@@ -74,14 +51,24 @@ impl Reports {
         let applied = |group: &Group| group.readable().borrow().index.map_or(0, |index| index.0);
         let metadata_applied = applied(self.router.metadata.group());
         let (led, applied) = led.map(|group| (group.id().0, applied(group))).unzip();
+        let stopped_metadata = self.router.metadata.group().stopped().map(|_| GroupId::METADATA.0);
+        let (lagging, changing_voters) = self.lagging();
+        let problems = self.problems().into_iter();
+        let (problem_kinds, problems) =
+            problems.flat_map(|(kind, lines)| lines.into_iter().map(move |line| (kind.to_owned(), line))).unzip();
         Report {
             led,
             applied,
-            lagging: self.lagging(),
+            lagging,
+            changing_voters,
+            linked: self.router.host.linked_peers(),
+            stopped: self.router.replicas.stopped().chain(stopped_metadata).collect(),
+            is_disk_low: self.health.space().state != SpaceState::Enough,
             next_group: published.state.next_group(),
             complete: self.router.replicas.complete(&published.state),
             replica_count: open.len() as u32,
-            problems: self.problems(),
+            problems,
+            problem_kinds,
             quarantined: self.router.replicas.quarantined(),
             moves: self.membership.moves(),
             slow: self.health.is_slow.load(Ordering::Relaxed),
@@ -112,30 +99,37 @@ impl Reports {
         reports.pop().map(|(_, report)| report).ok_or_else(|| format!("node {node} does not respond"))
     }
 
-    /// The groups led here with a replica that lags, does not respond, or replaces a lost one and is not a voter yet.
-    fn lagging(&self) -> Vec<Lagging> {
+    /// Of the groups led here: the replicas that lag, do not respond, or replace a lost one and are not voters yet; and
+    /// the voters where they are not the nodes that the metadata lists.
+    fn lagging(&self) -> (Vec<Lagging>, Vec<Lagging>) {
         let published = self.router.metadata.published();
-        let of = |group: &Group, wanted: Vec<(u64, u64)>| {
+        let mut lagging = Vec::new();
+        let mut changing = Vec::new();
+        let mut check = |group: &Group, mut wanted: BTreeMap<u64, u64>| {
             if !group.is_ready() {
-                return None;
+                return;
+            }
+            let of_group = |nodes: Vec<u64>| Lagging { group: group.id().0, nodes };
+            let voter_sets = group.voter_nodes().into_iter().map(|set| Vec::from_iter(set.iter().map(|node| node.0)));
+            changing.extend(voter_sets.filter(|nodes| !nodes.iter().eq(wanted.keys())).map(of_group));
+            for (replica, node) in group.voters() {
+                wanted.entry(node.0).or_insert(replica.0);
             }
             let is_in_sync = |node: NodeId, replica: u64| {
                 can_vote(&self.router, node, group)
                     && group.is_caught_up(node)
                     && is_sole_voter_on(group, node, replica)
             };
-            let others = wanted.into_iter().filter(|(node, _)| *node != self.router.node.0);
-            let nodes =
-                others.filter(|(node, replica)| !is_in_sync(NodeId(*node), *replica)).map(|(node, _)| node).collect();
-            Some(Lagging { group: group.id().0, nodes }).filter(|lagging| !lagging.nodes.is_empty())
+            wanted.retain(|node, replica| *node != self.router.node.0 && !is_in_sync(NodeId(*node), *replica));
+            lagging.extend((!wanted.is_empty()).then(|| of_group(wanted.into_keys().collect())));
         };
-        let members = published.state.nodes().iter().map(|info| (info.node, metadata_replica(info))).collect();
-        let mut all: Vec<Lagging> = of(self.router.metadata.group(), members).into_iter().collect();
+        let members = published.state.nodes().iter().map(|info| (info.node, metadata_replica(info)));
+        check(self.router.metadata.group(), members.collect());
         for at in published.state.topics().flat_map(|topic| &topic.partitions) {
             let Some(partition) = self.router.replicas.get(GroupId(at.group)) else { continue };
             let wanted = at.replicas.iter().map(|on| (on.node, replica_on(at, on.node).unwrap_or(on.replica)));
-            all.extend(of(partition.group(), wanted.collect()));
+            check(partition.group(), wanted.collect());
         }
-        all
+        (lagging, changing)
     }
 }

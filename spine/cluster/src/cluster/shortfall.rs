@@ -14,12 +14,12 @@ pub(super) struct LostQuorum {
 
 /// Waiting does not help these partitions, so they must not block a rolling restart.
 pub(super) fn lost_quorums(router: &Router, state: &MetadataState) -> Vec<LostQuorum> {
+    let is_lost_replica = |at: &wire::PartitionPlacement, old: &wire::ReplicaNode| {
+        replica_on(at, old.node) != Some(old.replica)
+            || (old.node == router.node.0 && router.replicas.is_quarantined(GroupId(at.group)))
+    };
     let is_lost = |at: &wire::PartitionPlacement| {
-        let is_replaced = |old: &&wire::ReplicaNode| {
-            replica_on(at, old.node) != Some(old.replica)
-                || (old.node == router.node.0 && router.replicas.is_quarantined(GroupId(at.group)))
-        };
-        let lost = || at.replicas.iter().filter(is_replaced);
+        let lost = || at.replicas.iter().filter(|old| is_lost_replica(at, old));
         state.nodes().len() > 1
             && lost().any(|old| old.node == router.node.0)
             && 2 * lost().count() >= at.replicas.len()
@@ -28,11 +28,18 @@ pub(super) fn lost_quorums(router: &Router, state: &MetadataState) -> Vec<LostQu
     };
     let partitions = state.topics().flat_map(|topic| topic.partitions.iter().enumerate().map(move |at| (topic, at)));
     let lost = partitions.filter(|(_, (_, at))| is_lost(at)).map(|(topic, (index, at))| {
-        let what = if at.replicas.len() == 1 { "its only replica" } else { "a quorum of its replicas" };
-        let problem = format!(
-            "{}/{index} has lost {what}, and is unavailable; delete the topic, then create it again or restore it from a backup",
-            topic.config.name
-        );
+        let wire::TopicConfig { tenant, name, .. } = &*topic.config;
+        let problem = match at.replicas.iter().all(|old| is_lost_replica(at, old)) {
+            true => format!(
+                "{name}/{index} has lost {}, and is unavailable; delete the topic, then create it again or restore it \
+                 from a backup",
+                if at.replicas.len() == 1 { "its only replica" } else { "all its replicas" }
+            ),
+            false => format!(
+                "{name}/{index} has lost a quorum of its replicas, and is unavailable; continue from the surviving one \
+                 with `arqon cluster recover-partition {name} --partition {index} --tenant {tenant}`"
+            ),
+        };
         LostQuorum { group: GroupId(at.group), problem }
     });
     lost.collect()

@@ -120,7 +120,7 @@ impl KeyFetcher {
     fn due(&self, issuer: &Issuer) -> Instant {
         let published = self.metadata.published();
         let known = published.state.issuer_keys().iter().find(|keys| keys.issuer == issuer.issuer);
-        let age = known.map_or(u64::MAX, |keys| self.health.now_ms().saturating_sub(keys.heard_ms));
+        let age = known.map_or(u64::MAX, |keys| self.health.clock.now_ms().abs_diff(keys.heard_ms));
         Instant::now() + REFRESH_INTERVAL.saturating_sub(Duration::from_millis(age))
     }
 
@@ -132,7 +132,7 @@ impl KeyFetcher {
             return Err(format!("the response exceeds the limit of {ISSUER_RESPONSE_SIZE_MAX} bytes"));
         }
         let keys = usable_keys(&response)?.into();
-        let fetched = wire::IssuerKeys { issuer: issuer.issuer.clone(), keys, heard_ms: self.health.now_ms() };
+        let fetched = wire::IssuerKeys { issuer: issuer.issuer.clone(), keys, heard_ms: self.health.clock.now_ms() };
         let published = self.metadata.published();
         let known = published.state.issuer_keys().iter().find(|known| known.issuer == fetched.issuer);
         let is_new = known.is_none_or(|known| known.keys != fetched.keys);

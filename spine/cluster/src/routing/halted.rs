@@ -92,10 +92,9 @@ pub(crate) fn record_local_halted(router: &Router) {
     let is_new = |group: u64| groups.contains(&group) && !router.halted.is_halted_on(router.node, GroupId(group));
     if !groups.is_empty() {
         for halted in halted_partitions(router).iter().filter(|halted| is_new(halted.group)) {
-            tracing::error!(
-                group = halted.group,
-                "{halted}; see \"A partition is stopped\" in docs/operating/recovery.md"
-            );
+            let has_diverged = halted.to_string().contains(arqon_raft::DIVERGED);
+            let section = if has_diverged { "Histories differ" } else { "A partition is stopped" };
+            tracing::error!(group = halted.group, "{halted}; see {section:?} in docs/operating/recovery.md");
         }
     }
     router.halted.note(router.node, &groups);

@@ -119,6 +119,9 @@ macro_rules! leader_requests {
 leader_requests! {
     /// Drops old segments and returns the new log start.
     Trim = "trim": TrimRequest => TrimAnswer, trim_answer::LogStart(u64) = trim;
+    /// Returns at most how many events a trim or other limits would delete.
+    CountDeletions = "count-deletions": CountDeletionsRequest => CountDeletionsAnswer, count_deletions_answer::Count(u64)
+        = count_deletions;
     /// Starts or awaits a compaction pass.
     Compact = "compact": CompactRequest => CompactAnswer, compact_answer::Progress(wire::CompactTopicResponse)
         = Partition::compact;
@@ -181,13 +184,21 @@ async fn read_rig(partition: &Partition, _: &wire::ReadRigRequest) -> Result<wir
     partition.change_budget(None).await
 }
 
+fn trim_before(request: &wire::TrimRequest) -> Result<TrimBefore, Error> {
+    match request.before {
+        Some(trim_request::Before::Offset(offset)) => Ok(TrimBefore::Offset(Offset(offset))),
+        Some(trim_request::Before::TimeMs(time_ms)) => Ok(TrimBefore::TimeMs(time_ms)),
+        None => Err(invalid("before", "an offset or a time is required")),
+    }
+}
+
 async fn trim(partition: &Partition, request: &wire::TrimRequest) -> Result<u64, Error> {
-    let before = match request.before {
-        Some(trim_request::Before::Offset(offset)) => TrimBefore::Offset(Offset(offset)),
-        Some(trim_request::Before::TimeMs(time_ms)) => TrimBefore::TimeMs(time_ms),
-        None => return Err(invalid("before", "an offset or a time is required")),
-    };
-    partition.trim(before, request.only_check).await.map(|log_start| log_start.0)
+    partition.trim(trim_before(request)?, request.only_check).await.map(|log_start| log_start.0)
+}
+
+async fn count_deletions(partition: &Partition, request: &wire::CountDeletionsRequest) -> Result<u64, Error> {
+    let trim = request.trim.as_ref().map(trim_before).transpose()?;
+    partition.count_deletions(trim, request.retention_ms, request.retention_bytes).await
 }
 
 async fn delete_group(partition: &Partition, request: &wire::ForgetGroupRequest) -> Result<bool, Error> {

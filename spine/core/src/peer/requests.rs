@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::{
     Body, Numbers, Opaque, Rpc, call_with_timeout,
-    status::{HealthReport, ReplicaStatus, Report},
+    status::{HealthReport, ReplicaLog, ReplicaStatus, Report},
     usage::{UsageReport, UsageRequest},
 };
 
@@ -56,6 +56,11 @@ requests! {
     GetArchiveReport = "archive": () => ArchiveReport;
     /// Has the metadata leader start a check of the archive. Other nodes refuse.
     StartArchiveCheck = "check-archive": wire::RepairArchiveRequest => wire::RepairArchiveResponse;
+    /// Has the metadata leader take a backup unless the last one has these partitions up to their committed offsets.
+    /// Other nodes refuse.
+    BackUpNow = "back-up-now": wire::StatusAnswer => ();
+    /// Asks what a node has of a group's log. A node that is still opening the replica refuses.
+    GetReplicaLog = "replica-log": Numbers<1> => ReplicaLog;
     /// Has a node upload a lost object from its replica, and returns whether it did.
     UploadAgain = "upload-again": LostExtent => bool;
     /// Asks for a node's status report.

@@ -3,6 +3,8 @@
 use arqon_proto::{GroupId, RaftIndex, wire};
 use prost::Message;
 
+use crate::clock::HeldTime;
+
 /// A node's response to a health check.
 #[derive(Clone, PartialEq, Message)]
 pub struct HealthReport {
@@ -39,6 +41,9 @@ pub struct HealthReport {
     /// Whether one of its replicas is quarantined; absent up to 0.4.0.
     #[prost(bool, optional, tag = "11")]
     pub has_quarantined: Option<bool>,
+    /// Absent up to 0.5.0.
+    #[prost(message, optional, tag = "12")]
+    pub held_time: Option<HeldTime>,
 }
 
 /// A node's status report.
@@ -62,7 +67,7 @@ pub struct Report {
     /// Number of open replicas.
     #[prost(uint32, tag = "4")]
     pub replica_count: u32,
-    /// One line for each replica that does not work.
+    /// One line for each of its problems.
     #[prost(string, repeated, tag = "5")]
     pub problems: Vec<String>,
     /// Its quarantined replicas.
@@ -95,6 +100,21 @@ pub struct Report {
     /// Absent from versions that do not report them.
     #[prost(message, optional, tag = "30")]
     pub settings: Option<wire::NodeSettings>,
+    /// The kind of each of `problems`; empty up to 0.5.0.
+    #[prost(string, repeated, tag = "31")]
+    pub problem_kinds: Vec<String>,
+    /// The nodes that it reaches without a relay; empty up to 0.5.0.
+    #[prost(uint64, repeated, tag = "32")]
+    pub linked: Vec<u64>,
+    /// The voters of those groups that it leads whose members are changing; two entries during joint consensus.
+    #[prost(message, repeated, tag = "33")]
+    pub changing_voters: Vec<Lagging>,
+    /// The groups whose replica there is closed or has stopped.
+    #[prost(uint64, repeated, tag = "34")]
+    pub stopped: Vec<u64>,
+    /// Its disk is too full to store new records.
+    #[prost(bool, tag = "35")]
+    pub is_disk_low: bool,
 }
 
 impl Report {
@@ -106,7 +126,7 @@ impl Report {
     }
 }
 
-/// The replicas of a group that currently do not count towards a quorum.
+/// Some replicas of a group.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Lagging {
     /// The group.
@@ -126,6 +146,33 @@ pub struct LostReplica {
     /// Its replica id.
     #[prost(uint64, tag = "2")]
     pub replica: u64,
+}
+
+/// What a replica has, for the recovery of a partition that has lost its quorum.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ReplicaLog {
+    /// 0 if the node has no working replica of the group.
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    /// The position of its last entry.
+    #[prost(message, optional, tag = "2")]
+    pub last: Option<wire::LogId>,
+    #[prost(uint64, tag = "3")]
+    pub log_start: u64,
+    #[prost(uint64, tag = "4")]
+    pub log_end: u64,
+    /// The replicas that vote, by the newest membership in its log.
+    #[prost(uint64, repeated, tag = "5")]
+    pub voters: Vec<u64>,
+    /// Whether no entry can have been committed without this replica.
+    #[prost(bool, tag = "6")]
+    pub is_in_every_quorum: bool,
+    /// Whether `voters` are those of two configurations.
+    #[prost(bool, tag = "8")]
+    pub is_joint: bool,
+    /// The offset of its first damaged entry.
+    #[prost(uint64, optional, tag = "7")]
+    pub damaged_from: Option<u64>,
 }
 
 /// The progress of a replica change.

@@ -290,11 +290,8 @@ impl<'a> Coordinator<'a> {
     /// Deletes groups that have had no members for a week or whose topic was deleted.
     fn delete_unused(&mut self) {
         let services = &self.replica.services;
-        let now_ms = if self.replica.may_expire() && services.are_settings_confirmed() {
-            services.retention_time_ms()
-        } else {
-            0
-        };
+        let now_ms =
+            if self.replica.may_expire() && services.are_settings_confirmed() { services.held_time_ms() } else { 0 };
         // A group with more recoveries is from a restore that this node has yet to hear of.
         let deleted_recoveries = services.deleted_recoveries().unwrap_or(u32::MAX);
         let shared = self.replica.machine.lock();

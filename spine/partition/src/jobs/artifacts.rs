@@ -83,8 +83,7 @@ impl ArtifactRetention {
                 return None;
             }
         };
-        // With a wrong clock, everything could look old.
-        let now_ms = self.replica.services.times_ms().0.min(self.replica.services.retention_time_ms());
+        let now_ms = self.replica.services.held_time_ms();
         let recent_ms = now_ms.saturating_sub(limits::ARTIFACT_RETENTION_MS_MIN);
         self.replica.services.is_clock_trusted().then_some(referenced_ms.min(recent_ms))
     }

@@ -386,7 +386,7 @@ fn check_artifact(replica: &Replica, name: &ArtifactName, session: Option<&Sessi
             ));
         }
     }
-    let age_ms = replica.services.now_ms().saturating_sub(name.time_ms);
+    let age_ms = replica.services.times_ms().0.saturating_sub(name.time_ms);
     if age_ms > limits::ARTIFACT_REFERENCE_MS_MAX {
         let hours = age_ms / 3_600_000;
         let hours_max = limits::ARTIFACT_REFERENCE_MS_MAX / 3_600_000;

@@ -75,7 +75,7 @@ impl JoinHolds {
 
     /// Reads new follow-ups and drops settled ones. A batch that cannot be read is tried again in the next round.
     pub(crate) async fn list(&self) {
-        let (now_ms, _) = self.replica.services.times_ms();
+        let now_ms = self.replica.services.held_time_ms();
         while let Some(offset) = self.next_unlisted() {
             let Ok(batch) = read_batch_containing(&self.replica, offset).await else { return };
             if self.add(&batch).is_err() {
@@ -137,13 +137,15 @@ impl JoinHolds {
     /// Asks for the joins that need this partition, if some of its records may have expired.
     pub(crate) async fn poll(&self) {
         let replica = &self.replica;
-        let (now_ms, _) = self.replica.services.times_ms();
+        let now_ms = self.replica.services.held_time_ms();
         let cutoff_ms = now_ms.saturating_sub(replica.settings().retention_ms);
         let log_start = replica.log_start();
         if !self.applies() || !replica.may_expire() || self.lock().polled_ms.abs_diff(now_ms) < POLL_INTERVAL_MS {
             return;
         }
-        if !replica.is_remote(log_start) && replica.offset_at_time(cutoff_ms).await.is_ok_and(|kept| kept <= log_start)
+        if !replica.is_remote(log_start)
+            && !replica.has_future_timestamps()
+            && replica.offset_at_time(cutoff_ms).await.is_ok_and(|kept| kept <= log_start)
         {
             self.lock().name = None;
             return;
@@ -171,7 +173,8 @@ impl JoinHolds {
         let age_ms = replica.settings().retention_ms;
         let is_jobs = replica.class == TopicClass::Jobs;
         let margin_ms = limits::CLOCK_SKEW_MS_MAX.max(if is_jobs { age_ms.min(JOB_MARGIN_MS_MAX) } else { 0 });
-        let hold_until_ms = now_ms.saturating_sub(age_ms) + margin_ms;
+        let hold_until_ms =
+            if replica.has_future_timestamps() { u64::MAX } else { now_ms.saturating_sub(age_ms) + margin_ms };
         let held_ms = if is_jobs {
             let request = wire::FindResultsRequest { hold_until_ms, ..Default::default() };
             match replica.services.find_results(replica.topic.clone(), replica.partition.0, request).await {

@@ -66,12 +66,21 @@ impl PipelineHolds {
         if self.end().is_none() {
             return Ok(None);
         }
-        let now_ms = self.replica.services.times_ms().0;
+        let now_ms = self.replica.services.held_time_ms();
+        let end_ms = self.end_ms(now_ms);
         let mut progress = self.progress.subscribe();
         self.until_ms.send_replace(until_ms);
         let _ = timeout(ROUND_TIMEOUT, progress.wait_for(|progress| progress.round_ms >= now_ms)).await;
         let free_ms = progress.borrow().free_ms;
-        Ok((free_ms < until_ms.min(now_ms)).then_some(free_ms))
+        Ok((free_ms < until_ms.min(end_ms)).then_some(free_ms))
+    }
+
+    /// The time before which a complete scan has seen all handovers.
+    fn end_ms(&self, now_ms: u64) -> u64 {
+        match self.replica.has_future_timestamps() {
+            true => self.replica.machine.lock().state.last_time_ms() + 1,
+            false => now_ms,
+        }
     }
 
     fn end(&self) -> Option<u64> {
@@ -85,7 +94,7 @@ impl PipelineHolds {
         self.progress.send_replace(Progress::default());
         while asked.changed().await.is_ok() {
             let until_ms = *asked.borrow_and_update();
-            let now_ms = self.replica.services.times_ms().0;
+            let now_ms = self.replica.services.held_time_ms();
             if let Err(cause) = Box::pin(self.round(&mut scan, until_ms, now_ms)).await {
                 tracing::debug!(
                     partition = self.replica.name(),
@@ -99,13 +108,14 @@ impl PipelineHolds {
 
     async fn round(&self, scan: &mut Scan, until_ms: u64, now_ms: u64) -> Result<(), Error> {
         let log_start = self.replica.log_start().0;
+        let end_ms = self.end_ms(now_ms);
         let end = self.end().unwrap_or(0);
         scan.next = scan.next.max(log_start);
         let mut handovers = std::mem::take(&mut scan.watched);
         handovers.retain(|handover| handover.offset >= log_start);
         loop {
             let held_ms = self.follow(scan, handovers, now_ms).await;
-            let free_ms = held_ms.unwrap_or(if scan.next >= end { now_ms } else { scan.time_ms });
+            let free_ms = held_ms.unwrap_or(if scan.next >= end { end_ms } else { scan.time_ms });
             self.progress.send_modify(|progress| progress.free_ms = free_ms);
             if held_ms.is_some() || scan.next >= end || scan.time_ms >= until_ms {
                 return Ok(());

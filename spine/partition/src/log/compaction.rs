@@ -256,7 +256,7 @@ impl Compactor {
             return Ok(None);
         }
         let expiry_ms =
-            replica.may_expire().then(|| replica.services.retention_time_ms().saturating_sub(settings.tombstone_ms));
+            replica.may_expire().then(|| replica.services.held_time_ms().saturating_sub(settings.tombstone_ms));
         let tombstones_start = tombstones::first_kept(base, expiry_ms.unwrap_or(0));
         let has_expired_records = view.start > base.start || tombstones_start > base.tombstones_start;
         // After a restore, a pass brings the records back to the disks.
@@ -278,7 +278,8 @@ impl Compactor {
             return Ok(None);
         }
         let lag_ms = settings.lag_ms.max(if is_requested { 0 } else { current_grace_ms(replica) });
-        let cut = self.find_cut(&view, (lag_ms > 0).then(|| now_ms.saturating_sub(lag_ms))).await?;
+        let cutoff_ms = (lag_ms > 0).then(|| self.retention.cutoff_ms(lag_ms));
+        let cut = self.find_cut(&view, cutoff_ms).await?;
         // A cut before the old base leaves it on the disk, so there must be space for yet another pass.
         let fits = |cut: &LogStart| {
             cut.index >= base.index || replica.pass_size_max() >= replica.reserved_size() + view.base_size()

@@ -250,7 +250,7 @@ impl Holds {
 
     /// The replays that hold the results or inputs in this partition against age retention.
     fn result_holds(&self) -> Vec<Arc<wire::ReplayState>> {
-        let now_ms = self.replica.services.retention_time_ms();
+        let now_ms = self.replica.services.held_time_ms();
         let mut replays = self.replica.replays.borrow().compared.clone();
         replays.retain(|replay| !has_ended(replay) || now_ms < replay.ended_ms.saturating_add(COMPARISON_PERIOD_MS));
         replays

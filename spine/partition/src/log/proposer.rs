@@ -22,6 +22,9 @@ use super::{
 use crate::jobs::{merged_results::MergedResults, moved_keys};
 use crate::{Replica, job_offer::Outcome};
 
+/// How far the held time in the log may be from the real one.
+const HELD_TIME_STEP_MS: u64 = 60_000;
+
 /// The proposer task's state.
 pub(crate) struct Proposer {
     replica: Arc<Replica>,
@@ -30,6 +33,8 @@ pub(crate) struct Proposer {
     policies: Arc<PolicyGate>,
     /// The highest partition count that this replica has proposed.
     proposed_partition_count: u32,
+    /// The held time that this replica last proposed, and in which term.
+    proposed_held_ms: Option<(Term, u64)>,
 }
 
 impl Proposer {
@@ -39,7 +44,8 @@ impl Proposer {
         size_limits: Arc<SizeLimits>,
         policies: Arc<PolicyGate>,
     ) -> Self {
-        Self { replica, counters: queue.counters.clone(), size_limits, policies, proposed_partition_count: 0 }
+        let counters = queue.counters.clone();
+        Self { replica, counters, size_limits, policies, proposed_partition_count: 0, proposed_held_ms: None }
     }
 
     /// Runs until `closing` turns true or all senders are gone.
@@ -131,7 +137,7 @@ impl Proposer {
 
     /// Waits for the policy verdict on a client's batch, then proposes or rejects the batch.
     async fn propose_after_policy(
-        &self,
+        &mut self,
         evaluation: Evaluation,
         batch: Batch,
         stamps: Option<&Stamps>,
@@ -154,7 +160,7 @@ impl Proposer {
     /// `predecessor` is set only for the outputs of a circuit edge, and says which outputs must already be in the log.
     /// `blocked` is the error from the policy evaluation, if any.
     async fn propose_batch(
-        &self,
+        &mut self,
         mut batch: Batch,
         stamps: Option<&Stamps>,
         partition_count: u32,
@@ -199,14 +205,11 @@ impl Proposer {
                 _ => NotProposed::Failed(failure),
             });
         }
-        let admit = |state: &PartitionState, in_flight: &mut InFlight| {
-            let now_ms = self.replica.services.now_ms().max(self.replica.cause_time_ms.load(Relaxed));
-            match edge_outputs {
-                Some((predecessor, stamps)) => {
-                    in_flight.admit_derived(state, &batch.header, stamps, predecessor, now_ms)
-                }
-                None => in_flight.admit(state, &batch.header, stamps, now_ms),
-            }
+        let now_ms = self.replica.services.now_ms().max(self.replica.cause_time_ms.load(Relaxed));
+        self.log_held_time(term, now_ms).await.map_err(NotProposed::Failed)?;
+        let admit = |state: &PartitionState, in_flight: &mut InFlight| match edge_outputs {
+            Some((predecessor, stamps)) => in_flight.admit_derived(state, &batch.header, stamps, predecessor, now_ms),
+            None => in_flight.admit(state, &batch.header, stamps, now_ms),
         };
         let admission = self.replica.with_in_flight(term, admit).map_err(NotProposed::Rejected)?;
         if edge_outputs.is_some() {
@@ -227,6 +230,29 @@ impl Proposer {
                 Err(NotProposed::Failed(self.replica.propose_error(&cause, false)))
             }
         }
+    }
+
+    /// Job ids and producers expire when a batch is applied. If the next batch's timestamp is ahead of the held time, this
+    /// first logs the time by which they expire instead.
+    async fn log_held_time(&mut self, term: Term, now_ms: u64) -> Result<(), Error> {
+        let (timestamp_ms, applied_ms) = self
+            .replica
+            .with_in_flight(term, |state, in_flight| (in_flight.time_ms(state, now_ms), state.held_time_ms()));
+        let proposed = self.proposed_held_ms.filter(|(proposed_in, _)| *proposed_in == term);
+        let logged_ms = proposed.map(|(_, time_ms)| time_ms).or(applied_ms).unwrap_or(0);
+        let held_ms = self.replica.services.held_time_ms();
+        let wanted_ms = if timestamp_ms.saturating_sub(held_ms) > HELD_TIME_STEP_MS { held_ms } else { 0 };
+        if wanted_ms.abs_diff(logged_ms) <= HELD_TIME_STEP_MS
+            || self.replica.settings().format < Feature::HeldTime.format()
+        {
+            return Ok(());
+        }
+        let record = wire::ControlRecord { held_time_ms: Some(wanted_ms), ..Default::default() };
+        let proposal = self.propose_control(term, &record).await;
+        // The batch follows in the same term, so it is applied only after this entry.
+        drop(proposal.map_err(|cause| self.replica.propose_error(&cause, false))?);
+        self.proposed_held_ms = Some((term, wanted_ms));
+        Ok(())
     }
 
     fn timestamps_of(&self, batch: &Batch) -> BatchTimestamps {

@@ -12,6 +12,8 @@
 mod archived;
 mod compacted;
 mod confirmed;
+mod future_times;
+mod preview;
 mod strict;
 
 use std::{
@@ -54,6 +56,15 @@ pub enum TrimBefore {
     TimeMs(u64),
 }
 
+/// How far a trim gets.
+struct TrimPlan {
+    start: Option<wire::LogStart>,
+    /// Whether it frees local segments.
+    frees_segments: bool,
+    /// Why it stops short of the last batch boundary.
+    failure: Option<Error>,
+}
+
 /// Advances the log start of one partition, and trims the local log to it.
 pub(crate) struct Retention {
     replica: Arc<Replica>,
@@ -68,6 +79,7 @@ pub(crate) struct Retention {
     confirmed: watch::Sender<confirmed::Confirmed>,
     /// The last entry that may expire while a backup is in progress, and when that backup was last heard of.
     backup_hold: Mutex<Option<(u64, Instant)>>,
+    future_times: Mutex<future_times::FutureTimes>,
 }
 
 impl Retention {
@@ -81,6 +93,7 @@ impl Retention {
             purged_size: Mutex::default(),
             confirmed: watch::Sender::default(),
             backup_hold: Mutex::default(),
+            future_times: Mutex::default(),
         }
     }
 
@@ -176,8 +189,8 @@ impl Retention {
         let readable = *replica.group.readable().borrow();
         let Some((age_ms, through)) = age_ms.zip(readable.index) else { return NEVER };
         let start = replica.log_start();
-        let is_first_kept =
-            || log.offset_at_time(horizon_ms.saturating_sub(age_ms), through).is_ok_and(|kept| kept <= start);
+        let cutoff_ms = self.timestamp_of(horizon_ms.saturating_sub(age_ms));
+        let is_first_kept = || log.offset_at_time(cutoff_ms, through).is_ok_and(|kept| kept <= start);
         if start >= readable.next_offset || (!replica.is_remote(start) && is_first_kept()) { horizon_ms } else { NOW }
     }
 
@@ -204,14 +217,35 @@ impl Retention {
             return Ok(replica.first_offset());
         }
         let log_start = replica.log_start();
+        if only_check {
+            return Ok(log_start);
+        }
+        let TrimPlan { start, frees_segments, failure } = self.plan_trim(before).await?;
+        if let Some(start) = start.filter(|start| start.offset > log_start.0) {
+            submissions.delete(term, None, start_record(start)).await?;
+            if frees_segments {
+                // Followers free their disks when they apply the entry.
+                let position = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
+                timeout(TRIM_TIMEOUT, replica.group.trimmed(position)).await.ok();
+            }
+        }
+        // If the last batch cannot be read, the trim has gone as far as it could, but is not complete.
+        let Some(cause) = failure.or(inexact).filter(|_| replica.settings().strict_retention) else {
+            return Ok(replica.log_start());
+        };
+        let name = replica.name();
+        let start = replica.log_start();
+        let message = format!("{name} is trimmed only to offset {start}; repeat the trim later: {}", cause.message);
+        Err(Error { message, ..cause })
+    }
+
+    async fn plan_trim(&self, before: Offset) -> Result<TrimPlan, Error> {
+        let replica = &self.replica;
         let point = self.end_of_log().filter(|(_, end)| *end <= before);
         let point = point.or_else(|| self.segment_boundary_at_or_before(before));
         let local = point.map(|(at, offset)| wire::LogStart { term: at.term.0, index: at.index.0, offset: offset.0 });
         let is_archived = replica.machine.archive_index().is_some();
         let remote = if is_archived { self.object_boundary_at_or_before(before).await? } else { None };
-        if only_check {
-            return Ok(log_start);
-        }
         let whole = local.into_iter().chain(remote).max_by_key(|start| start.index);
         let mut batch = Ok(None);
         if replica.settings().strict_retention && whole.is_none_or(|start| start.offset < before.0) {
@@ -219,22 +253,34 @@ impl Retention {
             batch = found.unwrap_or_else(|_| Err(replica.moved_error()));
         }
         let start = whole.into_iter().chain(batch.clone().ok().flatten()).max_by_key(|start| start.index);
-        if let Some(start) = start.filter(|start| start.offset > log_start.0) {
-            submissions.delete(term, None, start_record(start)).await?;
-            if !is_archived && local.is_some() {
-                // Followers free their disks when they apply the entry.
-                let position = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
-                timeout(TRIM_TIMEOUT, replica.group.trimmed(position)).await.ok();
-            }
+        Ok(TrimPlan { start, frees_segments: !is_archived && local.is_some(), failure: batch.err() })
+    }
+
+    /// The timestamp before which batches are older than `age_ms`, by the held time.
+    pub(in crate::log) fn cutoff_ms(&self, age_ms: u64) -> u64 {
+        self.timestamp_of(self.replica.services.held_time_ms().saturating_sub(age_ms))
+    }
+
+    /// The timestamp before which all batches were written before `time_ms`.
+    fn timestamp_of(&self, time_ms: u64) -> u64 {
+        let replica = &self.replica;
+        // Joins and pipelines hold batches by their timestamps.
+        if !replica.has_future_timestamps() || self.holds.joins.name().is_some() {
+            return time_ms;
         }
-        // If the last batch cannot be read, the trim has gone as far as it could, but is not complete.
-        let Some(cause) = batch.err().or(inexact).filter(|_| replica.settings().strict_retention) else {
-            return Ok(replica.log_start());
-        };
-        let name = replica.name();
-        let start = replica.log_start();
-        let message = format!("{name} is trimmed only to offset {start}; repeat the trim later: {}", cause.message);
-        Err(Error { message, ..cause })
+        let last_ms = replica.machine.lock().state.last_time_ms();
+        let now_ms = replica.services.now_ms();
+        let mut times = self.future_times.lock().unwrap_or_else(PoisonError::into_inner);
+        if times.mark(last_ms, now_ms, replica.settings().retention_ms) {
+            replica.cause_time_ms.fetch_max(last_ms + 1, Relaxed);
+        }
+        times.timestamp_of(time_ms, now_ms)
+    }
+
+    /// The last segment boundary before `floor` that is past either limit.
+    fn retention_point(&self, age_ms: Option<u64>, size: Option<u64>, floor: Offset) -> Option<(LogPosition, Offset)> {
+        let cutoff_ms = age_ms.map_or(0, |age_ms| self.cutoff_ms(age_ms));
+        self.replica.group.log().retention_point(cutoff_ms, age_ms.map(|_| 0), size, floor)
     }
 
     /// The last committed segment boundary at or before `offset`, as a trim position and the resulting log start.
@@ -254,8 +300,7 @@ impl Retention {
 
     /// Whether all records before the trim position `point` are older than `age_ms`.
     fn has_expired(&self, (position, end): (LogPosition, Offset), age_ms: u64) -> bool {
-        let cutoff_ms = self.replica.services.retention_time_ms().saturating_sub(age_ms);
-        self.replica.group.log().offset_at_time(cutoff_ms, position.index).is_ok_and(|newer| newer >= end)
+        self.replica.group.log().offset_at_time(self.cutoff_ms(age_ms), position.index).is_ok_and(|newer| newer >= end)
     }
 
     /// Resolves `before` to an offset, and checks that it is committed and that no hold blocks the trim. If the store does
@@ -317,9 +362,7 @@ impl Retention {
         let floor = self.holds.lowest_blocking_trim().map_or(Offset(u64::MAX), |hold| hold.floor);
         let point =
             self.end_of_log().filter(|end| end.1 <= floor && age_ms.is_some_and(|age| self.has_expired(*end, age)));
-        let point = point.or_else(|| {
-            self.replica.group.log().retention_point(self.replica.services.retention_time_ms(), age_ms, size, floor)
-        });
+        let point = point.or_else(|| self.retention_point(age_ms, size, floor));
         let Some((position, offset)) = point.and_then(|point| self.limit_to_replay_holds(point)) else { return };
         let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
         let applied_start = *self.replica.machine.log_start().borrow();
@@ -339,8 +382,9 @@ impl Retention {
         let limit = |value: u64| (value > 0 && !self.replica.is_compacted()).then_some(value);
         let is_free = self.holds.allow_size_retention();
         let may_expire = self.replica.may_expire() && (is_free || !settings.strict_retention);
-        let now_ms = self.replica.services.now_ms();
-        let held_ms = self.holds.results_held_since_ms().map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+        let now_ms = self.replica.services.held_time_ms();
+        // A hold that began in the future began under a wrong clock, so it may be as old as that error.
+        let held_ms = self.holds.results_held_since_ms().map_or(0, |since_ms| now_ms.abs_diff(since_ms));
         let age_ms = limit(settings.retention_ms).map(|age_ms| age_ms.saturating_add(held_ms));
         (age_ms.filter(|_| may_expire && held_ms < now_ms), limit(settings.retention_bytes).filter(|_| is_free))
     }

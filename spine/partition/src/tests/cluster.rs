@@ -44,6 +44,8 @@ pub struct Shared {
     pub now_ms: AtomicU64,
     /// How far the upper bound on the time is ahead of `now_ms`, as when clocks disagree.
     pub clock_uncertainty_ms: AtomicU64,
+    /// How far the held time is behind.
+    pub held_back_ms: AtomicU64,
     /// Number of upcoming routed writes that succeed but report an unknown outcome, as if the response were lost.
     pub lost_response_count: AtomicU64,
     pub alarms: Alarms,
@@ -92,6 +94,10 @@ impl ClockServices for Shared {
 
     fn now_ms(&self) -> u64 {
         self.now_ms.load(Ordering::Relaxed)
+    }
+
+    fn held_time_ms(&self) -> u64 {
+        self.now_ms() - self.held_back_ms.load(Ordering::Relaxed)
     }
 
     fn is_clock_trusted(&self) -> bool {
@@ -361,6 +367,7 @@ impl Cluster {
             partitions: Mutex::default(),
             now_ms: AtomicU64::new(1_000_000),
             clock_uncertainty_ms: AtomicU64::new(0),
+            held_back_ms: AtomicU64::new(0),
             lost_response_count: AtomicU64::new(0),
             alarms: Alarms::default(),
             read_ahead: ReadAhead::start(true).unwrap(),

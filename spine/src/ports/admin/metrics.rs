@@ -21,7 +21,7 @@ use arqon_proto::{CLIENT_VERSIONS, PEER_VERSIONS, wire};
 use arqon_spine_cluster::{
     audit::AuditLog,
     backup::Backups,
-    cluster::Health,
+    cluster::{Health, Reports},
     quotas::QuotaMetrics,
     routing::{Router, halted::halted_partitions, statuses::PartitionStatuses},
     stops::Stops,
@@ -49,6 +49,7 @@ pub(crate) struct MetricSources {
     pub router: Arc<Router>,
     pub store: Store,
     pub health: Arc<Health>,
+    pub reports: Arc<Reports>,
     pub capacity: Arc<Capacity>,
     pub certificates: Option<Arc<Certificates>>,
     pub operators: Arc<Operators>,
@@ -196,12 +197,21 @@ impl MetricWriter<'_> {
             "Token keys that most nodes have and this node lacks",
             health.token_keys.lacking() as i64,
         )?;
-        self.time_gauge("clock_skew", "How far this node's clock is ahead of the cluster median", health.skew_ms())?;
+        self.time_gauge(
+            "clock_skew",
+            "How far this node's clock is ahead of the cluster median",
+            health.clock.skew_ms(),
+        )?;
         self.gauge(
             "clock_off",
             "1 while clock skew makes this node give up leadership",
-            health.is_clock_skewed().into(),
+            health.clock.is_skewed().into(),
         )?;
+        let held_back_ms = health.clock.doubt().map_or(0, |doubt| size(doubt.clock_ms) - size(doubt.held_ms));
+        let help = "While the time is in doubt: how far the clock is ahead of the held time, by which data is deleted";
+        self.gauge("clock_doubt_seconds", help, held_back_ms / 1_000)?;
+        let problems = node.reports.problems().map(|(kind, lines)| ([("kind", kind)], lines.len()));
+        self.gauges("problems", "Problems of this node, as `arqon cluster status` lists them", problems.into_iter())?;
         self.time_gauge("clock_lateness", "How late the last clock check started", size(health.lateness_ms()))
     }
 
@@ -219,7 +229,8 @@ impl MetricWriter<'_> {
     }
 
     fn halted(&mut self, node: &MetricSources) -> fmt::Result {
-        let halted = halted_partitions(&node.router);
+        let mut halted = halted_partitions(&node.router);
+        halted.retain(|halted| !halted.reason.starts_with(arqon_raft::DIVERGED));
         self.gauge("replicas_stopped", "Local replicas stopped by a panic", halted.len() as i64)?;
         let help = "1 for each partition that a panic has stopped on this node";
         let mut encoder = self.0.encode_descriptor("partition_stopped", help, None, MetricType::Gauge)?;
@@ -238,6 +249,7 @@ impl MetricWriter<'_> {
         self.counter("produce_duplicates", "Batches rejected as duplicates", &metrics.duplicate_count)?;
         self.counter("schema_refusals", "Events that did not fit a JSON Schema", &metrics.schema_refusal_count)?;
         self.counter("overloaded", "Batches and requests rejected by backpressure", &metrics.overloaded_count)?;
+        self.counter("log_read_failures", "Reads of a log that failed with an I/O error", &metrics.read_failure_count)?;
         self.counter("jobs_granted", "Jobs leased to workers", &metrics.granted_count)?;
         self.counter("jobs_redelivered", "Jobs delivered again after an earlier attempt", &metrics.redelivered_count)?;
         self.counter("jobs_expired", "Leases that expired", &metrics.expired_count)?;

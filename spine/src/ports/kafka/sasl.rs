@@ -56,7 +56,7 @@ impl Authentication<'_> {
         match &verified {
             Ok(session) => {
                 // Rounded down, so that the client renews in time.
-                let seconds = session.expires_at.saturating_sub(self.port.clients.health.now_seconds() + 1);
+                let seconds = session.expires_at.saturating_sub(self.port.clients.health.clock.now_seconds() + 1);
                 response.lifetime_ms = seconds.clamp(1, LIFETIME_SECONDS_MAX) as i64 * 1_000;
             }
             Err(refusal) => response.error = refusal.clone(),

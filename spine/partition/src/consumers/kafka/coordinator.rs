@@ -220,7 +220,7 @@ impl Coordinator {
 
     /// A group stays its owners' while it has offsets for their topics. Those expire as the offsets of native groups do.
     fn delete_unused(&mut self) {
-        let before_ms = self.replica.services.now_ms().saturating_sub(EMPTY_MS_MAX);
+        let before_ms = self.replica.services.held_time_ms().saturating_sub(EMPTY_MS_MAX);
         let shared = self.replica.machine.lock();
         let all = shared.state.consumers();
         let used: BTreeSet<_> = all.iter().map(|(key, group)| (&key.tenant, &key.name, &group.topic)).collect();

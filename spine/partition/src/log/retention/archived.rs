@@ -48,7 +48,7 @@ impl Retention {
             // Reading open jobs from the archive is better than rejecting new ones.
             self.segment_boundary_at_or_before(Offset(u64::MAX))
         } else {
-            let old = log.retention_point(replica.services.retention_time_ms(), age_ms, size, self.holds.local_floor());
+            let old = self.retention_point(age_ms, size, self.holds.local_floor());
             old.max(self.segment_boundary_at_or_before(replica.log_start()).filter(|_| replica.log_start().0 > 0))
         };
         let uploaded = RaftIndex(index.next_index.checked_sub(1)?);
@@ -96,14 +96,13 @@ impl Retention {
         let replica = &self.replica;
         let settings = self.replica.settings();
         let reader = replica.archive_reader()?;
-        let now_ms = replica.services.retention_time_ms();
         let (age_ms, size_max) = self.limits(&settings);
+        let cutoff_ms = age_ms.map_or(0, |age_ms| self.cutoff_ms(age_ms));
         let first_index = extents::first_index(*replica.machine.log_start().borrow());
         let floor = self.holds.lowest_blocking_trim().map_or(u64::MAX, |hold| hold.floor.0);
         let backup_floor = self.backup_floor();
         let is_expired = |extent: &Extent, later_size: u64| {
-            let is_old = age_ms.is_some_and(|age_ms| extent.last_time_ms.saturating_add(age_ms) < now_ms);
-            (is_old || size_max.is_some_and(|size_max| later_size >= size_max))
+            (extent.last_time_ms < cutoff_ms || size_max.is_some_and(|size_max| later_size >= size_max))
                 && extent.next_offset <= floor
                 && extent.last_index <= backup_floor
         };

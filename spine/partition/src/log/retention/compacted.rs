@@ -127,10 +127,7 @@ impl Retention {
         let settings = self.replica.settings();
         let mut start = 0;
         if settings.retention_ms > 0 && replica.may_expire() {
-            start = replica
-                .offset_at_time(replica.services.retention_time_ms().saturating_sub(settings.retention_ms))
-                .await?
-                .0;
+            start = replica.offset_at_time(self.cutoff_ms(settings.retention_ms)).await?.0;
         }
         let view = replica.compacted().unwrap_or_default();
         // A gap is not worth an entry, and would put its readers out of range.

@@ -86,7 +86,7 @@ impl Retention {
         let settings = self.replica.settings();
         let held_since_ms = self.holds.results_held_since_ms();
         let Some(age_ms) = self.limits(&settings).0.filter(|_| settings.strict_retention) else { return Ok(false) };
-        let cutoff_ms = replica.services.retention_time_ms().saturating_sub(age_ms);
+        let cutoff_ms = self.cutoff_ms(age_ms);
         let readable = *replica.group.readable().borrow();
         if replica.log_start() >= readable.next_offset {
             // The logs and errors of the last jobs follow them.

@@ -49,6 +49,8 @@ enum Plan {
     Wait(u64),
     Fire(u64),
     Skip(u64),
+    /// Its last firing was under a fast clock, so it continues from this time.
+    Rewind(u64),
 }
 
 /// Fires schedules during one term.
@@ -96,6 +98,9 @@ impl ScheduleRunner {
         let outcome = match self.plan(schedule, cron, now_ms).await {
             Plan::Wait(until_ms) => return until_ms,
             Plan::Skip(time_ms) => self.skip(firing(time_ms), "the previous job had not ended").await,
+            Plan::Rewind(time_ms) => {
+                self.propose(wire::JobsCommand { rewound_firings: vec![firing(time_ms)], ..Default::default() }).await
+            }
             Plan::Fire(time_ms) => match self.submit(schedule, firing(time_ms)).await {
                 Err(cause) if matches!(cause.kind, ErrorKind::Blocked(_) | ErrorKind::Invalid) => {
                     self.skip(firing(time_ms), truncated(&cause.message, REASON_SIZE_MAX)).await
@@ -116,6 +121,9 @@ impl ScheduleRunner {
         let last =
             self.replica.machine.lock().state.jobs().firings().get(&schedule.name).map(|last| (last.time_ms, last.job));
         let (last_ms, last_job) = last.unwrap_or_default();
+        if last_ms > now_ms && self.has_fired_ahead(cron, last_ms) {
+            return Plan::Rewind(now_ms);
+        }
         let (after_ms, count) = catch_up(schedule, last_ms, now_ms);
         let next_ms = cron.after(after_ms).next().unwrap_or(u64::MAX);
         if next_ms > now_ms {
@@ -132,6 +140,18 @@ impl ScheduleRunner {
             ScheduleOverlap::Skip if is_running => Plan::Skip(time_ms()),
             _ => Plan::Fire(time_ms()),
         }
+    }
+
+    /// Whether waiting for the time of the last firing would miss a firing. If only the next one has run early, it must
+    /// not run again.
+    fn has_fired_ahead(&self, cron: &Cron, last_ms: u64) -> bool {
+        let services = &self.replica.services;
+        let (_, now_ms) = services.times_ms();
+        last_ms.saturating_sub(now_ms) > limits::CLOCK_SKEW_MS_MAX
+            && cron.after(now_ms).next().is_some_and(|next_ms| next_ms < last_ms)
+            && services.is_clock_trusted()
+            && !services.is_time_in_doubt()
+            && self.replica.settings().format >= Feature::HeldTime.format()
     }
 
     /// Whether the schedule's last job or its pipeline is open, if that is known yet. A job that waits for labels which
@@ -199,7 +219,7 @@ impl ScheduleRunner {
     }
 
     async fn forget_deleted(&self, schedules: &[Schedule]) {
-        let now_ms = self.replica.services.times_ms().0;
+        let now_ms = self.replica.services.held_time_ms();
         let states = self.replica.machine.lock().state.jobs().firings().encode();
         let is_deleted = |name: &String| schedules.binary_search_by(|schedule| schedule.name.cmp(name)).is_err();
         let old = states.into_iter().filter(|state| state.time_ms + FORGET_AFTER_MS < now_ms);
@@ -219,7 +239,10 @@ impl ScheduleRunner {
 
 /// The time after which firings are still to be made, and how many of the latest are.
 fn catch_up(schedule: &Schedule, last_ms: u64, now_ms: u64) -> (u64, usize) {
-    let last_ms = last_ms.max(schedule.since_ms);
+    // If it was set or resumed under a fast clock, it is unknown since when it has missed firings.
+    let is_from_future = schedule.since_ms.saturating_sub(now_ms) > LATE_MS_MAX;
+    let last_ms =
+        last_ms.max(if is_from_future { now_ms.saturating_sub(limits::CLOCK_SKEW_MS_MAX) } else { schedule.since_ms });
     match schedule.catch_up() {
         ScheduleCatchUp::Latest => (last_ms, 1),
         ScheduleCatchUp::All => (last_ms, limits::CATCH_UP_COUNT_MAX),

@@ -119,6 +119,9 @@ pub(crate) struct Grants<'a> {
     readable: Readable,
     key: Option<LeaseKey>,
     now_ms: u64,
+    /// The time by which jobs are due.
+    job_time_ms: u64,
+    held_time_ms: u64,
     size: usize,
     // The batches that `size` counts for the current queue, by base offset. Its workers share their memory.
     granted_batches: BTreeSet<u64>,
@@ -172,6 +175,8 @@ impl<'a> Grants<'a> {
             readable,
             key,
             now_ms: replica.services.now_ms(),
+            job_time_ms: replica.services.times_ms().0,
+            held_time_ms: replica.services.held_time_ms(),
             size: 0,
             granted_batches: BTreeSet::new(),
             new_group_count: 0,

@@ -43,8 +43,7 @@ pub(crate) async fn expire_jobs(replica: Arc<Replica>, queue: QueueHandle) {
             );
         }
         is_failing = read.is_err();
-        // Use the lower bound, so that no job expires early whichever clock is right.
-        let second = replica.services.times_ms().0 / 1_000;
+        let second = replica.services.held_time_ms() / 1_000;
         let is_latest = |job: &u64| replica.machine.lock().state.jobs().retry_of(*job).is_none();
         let due = times.take_due(second).iter().filter(is_latest).collect();
         let queue = &queue;

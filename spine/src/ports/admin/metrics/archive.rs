@@ -28,11 +28,11 @@ impl MetricWriter<'_> {
             (lag_ms / 1_000) as i64,
         )?;
         let Some(backups) = &node.backups else { return Ok(()) };
-        let age_ms = backups.status().map_or(0, |status| node.health.now_ms().saturating_sub(status.complete_ms));
+        let age_ms = backups.status().map_or(0, |status| node.health.clock.now_ms().saturating_sub(status.complete_ms));
         let help = "Age of the newest backup of all partitions; 0 unless this node is the metadata leader";
         self.gauge("backup_age_seconds", help, (age_ms / 1_000) as i64)?;
         let check = backups.status().map(|status| status.check);
-        let age_ms = check.as_ref().map_or(0, |check| node.health.now_ms().saturating_sub(check.time_ms));
+        let age_ms = check.as_ref().map_or(0, |check| node.health.clock.now_ms().saturating_sub(check.time_ms));
         let help = "Age of the last check of all objects, from 1970 if none is known; 0 unless this node is the metadata leader";
         self.gauge("archive_check_age_seconds", help, (age_ms / 1_000) as i64)?;
         let help = "Missing or damaged objects that could not be repaired; 0 unless this node is the metadata leader";

@@ -191,7 +191,7 @@ impl Grants<'_> {
 
     /// Whether to skip a job whose `needs` the current worker does not meet. If so, it is counted.
     pub(super) fn skips_for_needs(&mut self, replay: &Replay, job: Candidate, needs: Arc<str>) -> bool {
-        let is_overdue = self.replay_jobs.unmet_needs.is_overdue(self.replica, replay, &needs, self.now_ms);
+        let is_overdue = self.replay_jobs.unmet_needs.is_overdue(self.replica, replay, &needs, self.held_time_ms);
         // A job that was delivered or held is part of the queue, and cannot be passed over.
         if is_overdue == Some(true) && replay.spec().may_skip && job.is_fresh() {
             let skips = self.replay_jobs.skips.get_or_insert_default();
