@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 pub(crate) use arqon_admin::root_cause;
-use arqon_admin::{Connector, control_addresses, endpoint};
+use arqon_admin::{Connector, control_addresses};
 use arqon_proto::tls_client;
 use arqon_sdk::{Client, Credentials, Options, warn_if_public};
 use futures_util::future::BoxFuture;
@@ -211,10 +211,10 @@ pub(crate) fn console_cluster(
 ) -> Result<arqon_console::Cluster, Failure> {
     let connect = Connect { server: servers, token_file: None, ca: ca_file };
     let servers = connect.servers();
-    let ca = connect.ca()?;
+    // Check the file here, so that an error names the flag.
+    connect.ca()?;
     let control = control_addresses(&servers, control)?;
-    let control = control.split(',').map(|address| endpoint(address.trim(), ca.as_deref()));
-    Ok(arqon_console::Cluster { servers, control: control.collect::<Result<_, _>>()?, ca })
+    Ok(arqon_console::Cluster { servers, control, ca_file: connect.ca_file().cloned() })
 }
 
 /// A connection to the control plane that can fail over to another node.

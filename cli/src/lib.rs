@@ -35,6 +35,7 @@ mod policy_engine;
 mod progress;
 mod providers;
 mod role;
+mod safeguard;
 mod signals;
 mod time;
 mod version;

@@ -1,9 +1,8 @@
 //! The configuration of a console. Messages refer to a setting by its CLI flag.
 
-use std::{io, net::SocketAddr, str::FromStr};
+use std::{io, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use arqon_admin_port::Identity;
-use tonic::transport::Endpoint;
 use url::{Host, Url};
 
 /// The configuration of a console.
@@ -26,10 +25,10 @@ pub struct Config {
 pub struct Cluster {
     /// Their client addresses, separated by commas.
     pub servers: String,
-    /// Their control planes.
-    pub control: Vec<Endpoint>,
-    /// The CA certificates to trust (PEM), if the nodes use TLS.
-    pub ca: Option<Vec<u8>>,
+    /// Their control planes, likewise.
+    pub control: String,
+    /// The CA certificates to trust (PEM), if the nodes use TLS. The file is read again when it changes.
+    pub ca_file: Option<PathBuf>,
 }
 
 /// Why a console did not start.

@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use arqon_admin::{Control, ControlNodes};
-use arqon_sdk::{Client, Options, Producer, ProducerOptions};
+use arqon_admin::{Control, ControlNodes, endpoint};
+use arqon_proto::tls_client;
+use arqon_sdk::{Client, Credentials, Options, Producer, ProducerOptions};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -25,7 +26,9 @@ const COMPARISON_COUNT_MAX: usize = 2;
 
 pub(crate) struct Nodes {
     options: Options,
-    control: Arc<ControlNodes>,
+    cluster: Cluster,
+    /// With the CA certificates that they trust.
+    control: Mutex<(Option<Vec<u8>>, Arc<ControlNodes>)>,
     connections: Mutex<HashMap<String, (Arc<Connection>, Instant)>>,
     pub comparisons: Semaphore,
 }
@@ -41,19 +44,51 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+impl Cluster {
+    fn ca(&self) -> std::io::Result<Option<Vec<u8>>> {
+        self.ca_file.as_ref().map(std::fs::read).transpose()
+    }
+
+    fn control_nodes(&self, ca: Option<&[u8]>) -> Result<Arc<ControlNodes>, arqon_admin::Error> {
+        let endpoints = self.control.split(',').map(|address| endpoint(address.trim(), ca));
+        Ok(ControlNodes::new(&endpoints.collect::<Result<Vec<_>, _>>()?))
+    }
+
+    fn client(&self, options: &Options, token: &str) -> Result<Client, arqon_sdk::Error> {
+        let credentials = self.ca_file.iter().fold(Credentials::token(token), Credentials::ca_file);
+        Client::lazy_with(options.clone(), credentials)
+    }
+}
+
 impl Nodes {
-    pub(crate) fn new(Cluster { servers, control, ca }: Cluster) -> Result<Self, StartError> {
-        let mut options = Options::new([servers], "");
+    pub(crate) fn new(cluster: Cluster) -> Result<Self, StartError> {
+        let mut options = Options::new([&cluster.servers], "");
         options.client_name = concat!("arqon-console/", env!("CARGO_PKG_VERSION")).to_owned();
-        (options.ca, options.request_timeout) = (ca, REQUEST_TIMEOUT);
-        let trial = Client::lazy(Options { token: "-".to_owned(), ..options.clone() });
+        options.request_timeout = REQUEST_TIMEOUT;
+        let trial = cluster.client(&options, "-");
         trial.map_err(|error| StartError::Config(format!("--server: {error}")))?;
+        let ca = cluster.ca().map_err(|error| StartError::Config(format!("--ca: {error}")))?;
+        let control = cluster.control_nodes(ca.as_deref()).map_err(|error| StartError::Config(error.to_string()))?;
         Ok(Self {
             options,
-            control: ControlNodes::new(&control),
+            cluster,
+            control: Mutex::new((ca, control)),
             connections: Mutex::default(),
             comparisons: Semaphore::new(COMPARISON_COUNT_MAX),
         })
+    }
+
+    /// The control planes, connected again if the CA file has changed. A missing or invalid file changes nothing.
+    fn control(&self) -> Arc<ControlNodes> {
+        let mut control = lock(&self.control);
+        if let Ok(Some(ca)) = self.cluster.ca()
+            && control.0.as_ref() != Some(&ca)
+            && tls_client(&ca, None).is_ok()
+            && let Ok(nodes) = self.cluster.control_nodes(Some(&ca))
+        {
+            *control = (Some(ca), nodes);
+        }
+        control.1.clone()
     }
 
     /// Finds a node that responds and accepts `token`. Every request starts with this, so a revocation applies at once.
@@ -61,9 +96,10 @@ impl Nodes {
         let authorization = format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
         let authorization = authorization
             .map_err(|_| Error::with_code("AUTHENTICATION_FAILED", "the token must be one line of ASCII"))?;
-        let mut search = self.control.search(&authorization).await;
+        let nodes = self.control();
+        let mut search = nodes.search(&authorization).await;
         match (search.found, search.rejections.pop()) {
-            (Some(_), _) => Ok(Control::with_failover(self.control.clone(), authorization)),
+            (Some(_), _) => Ok(Control::with_failover(nodes, authorization)),
             (None, Some((_, rejection))) => Err(rejection.into()),
             (None, None) => {
                 Err(Error::with_code("UNREACHABLE", format!("cannot reach any node: {}", search.problems.join(", "))))
@@ -82,7 +118,7 @@ impl Nodes {
             let oldest = connections.values().map(|(_, used)| *used).min();
             connections.retain(|_, (_, used)| Some(*used) != oldest);
         }
-        let client = Client::lazy(Options { token: token.to_owned(), ..self.options.clone() })?;
+        let client = self.cluster.client(&self.options, token)?;
         let connection = Arc::new(Connection { client, producers: Mutex::default() });
         connections.insert(token.to_owned(), (connection.clone(), Instant::now()));
         Ok(connection)

@@ -1,8 +1,10 @@
 //! The accept loop.
 
-use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, sync::atomic::Ordering::Relaxed, time::Duration,
+};
 
-use arqon_admin_port::{Certificate, File};
+use arqon_admin_port::{Certificate, Connections, File, Progress};
 use axum::body::Body;
 use hyper::{server::conn::http1, service::Service, service::service_fn};
 use hyper_util::{rt::TokioIo, rt::TokioTimer, service::TowerToHyperService};
@@ -10,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::config::{Config, StartError};
 use crate::guard::Guard;
@@ -48,7 +50,7 @@ struct Port {
     certificate: Option<Certificate>,
     routes: TowerToHyperService<axum::Router>,
     stopping: watch::Receiver<bool>,
-    /// While all slots are taken, connections are not kept alive.
+    /// If the latest connection found all slots taken, connections are not kept alive.
     is_full: watch::Sender<bool>,
 }
 
@@ -113,32 +115,49 @@ impl Port {
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, nodes: Arc<Nodes>) {
-        let mut connections = JoinSet::new();
-        let mut sweeps = interval(CLIENT_IDLE_TIME / 2);
-        loop {
-            let is_full = connections.len() >= CONNECTION_COUNT_MAX;
-            self.is_full.send_if_modified(|known| std::mem::replace(known, is_full) != is_full);
-            tokio::select! {
-                accepted = listener.accept(), if !is_full => match accepted {
-                    Ok((stream, _)) => _ = connections.spawn(self.clone().serve(stream)),
+        let mut connections = Connections::default();
+        let accepting = async {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, from)) => self.admit(&mut connections, stream, from).await,
                     // For example, out of file descriptors.
                     Err(error) => {
                         tracing::warn!(%error, port = "console", "cannot accept a connection");
                         sleep(ACCEPT_RETRY_DELAY).await;
                     }
-                },
-                Some(served) = connections.join_next() => if let Ok(Err(error)) = served {
-                    tracing::debug!(%error, "a console connection failed");
-                },
-                _ = sweeps.tick() => nodes.close_idle_clients(),
-                () = self.stopped() => break,
+                }
             }
+        };
+        let sweeping = async {
+            loop {
+                sleep(CLIENT_IDLE_TIME / 2).await;
+                nodes.close_idle_clients();
+            }
+        };
+        tokio::select! {
+            () = accepting => {}
+            () = sweeping => {}
+            () = self.stopped() => {}
         }
         drop(listener);
-        while connections.join_next().await.is_some() {}
+        connections.finish().await;
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream) -> io::Result<()> {
+    async fn admit(self: &Arc<Self>, connections: &mut Connections, stream: TcpStream, from: SocketAddr) {
+        let is_full = connections.count() >= CONNECTION_COUNT_MAX;
+        self.is_full.send_if_modified(|known| std::mem::replace(known, is_full) != is_full);
+        connections.wait_for_slot(CONNECTION_COUNT_MAX).await;
+        let port = self.clone();
+        connections.spawn(from.ip(), |progress| async move {
+            if let Err(error) = port.serve(stream, progress).await {
+                tracing::debug!(%error, "a console connection failed");
+            }
+        });
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream, progress: Arc<Progress>) -> io::Result<()> {
+        timeout(HEAD_TIMEOUT, stream.readable()).await??;
+        progress.has_bytes.store(true, Relaxed);
         stream.set_nodelay(true)?;
         let local_ip = stream.local_addr()?.ip().to_canonical();
         let stream: Box<dyn Stream> = match &self.certificate {
@@ -149,6 +168,7 @@ impl Port {
         let port = self.clone();
         let on_request = requested.clone();
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
+            progress.has_request.store(true, Relaxed);
             on_request.notify_one();
             let port = port.clone();
             async move {

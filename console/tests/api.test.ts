@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { request as http, type IncomingMessage } from "node:http";
 import { request as https } from "node:https";
+import { connect } from "node:net";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
@@ -562,4 +563,23 @@ test("a public console needs its address, and serves HTTPS under a path", async 
   for (const path of ["/arqon/readyz", "/readyz"]) assert.equal((await send(path)).body, "ready\n");
   const signedIn = await send("/arqon/api/v1/session", JSON.stringify({ token: cluster.up.token }));
   assert.match(String(signedIn.headers["set-cookie"]), /; Path=\/arqon\/; HttpOnly; SameSite=Strict; Secure$/);
+});
+
+test("a probe displaces silent connections", async () => {
+  const url = cluster.up.console_url;
+  const sockets = [];
+  let closedCount = 0;
+  for (let index = 0; index < 1_100; index++) {
+    const socket = connect(Number(new URL(url).port), new URL(url).hostname);
+    await once(socket, "connect");
+    sockets.push(
+      socket
+        .on("error", () => undefined)
+        .on("close", () => closedCount++)
+        .resume(),
+    );
+  }
+  assert.equal((await fetch(`${url}/healthz`)).status, 200);
+  assert.ok(closedCount < 500, "the response did not wait for their timeout");
+  for (const socket of sockets) socket.destroy();
 });

@@ -29,14 +29,23 @@ STAND_INS = {
     "systemctl": """
         [ "$1 $2" = "enable --now" ] || exit 1
         shift 2
-        for unit; do
+        start() (
+            unit=$1
             file=/usr/lib/systemd/system/$(echo "$unit" | sed 's/@.*/@/').service
             value() { sed -n "s/%i/${unit#*@}/g; s/^$1=//p" "$file"; }
-            groups=$(echo $(value User) $(value SupplementaryGroups) | tr ' ' ,)
-            setpriv --reuid "$(value User)" --regid "$(value User)" --groups "$groups" --reset-env --no-new-privs \\
-                $(value ExecStart) </dev/null >"/var/log/$unit.log" 2>&1 &
+            for required in $(value Requires); do start "${required%.service}"; done
+            user=$(value User)
+            [ -z "$(value DynamicUser)" ] || user=61184
+            groups=$(echo $user $(value SupplementaryGroups) | tr ' ' ,)
+            as_user="setpriv --reuid $user --regid $user --groups $groups --no-new-privs env -i PATH=$PATH"
+            for name in $(value RuntimeDirectory); do install -d -m 700 -o "$user" "/run/$name"; done
+            [ -z "$(value ExecStartPre)" ] || $as_user $(value ExecStartPre)
+            bind=$(value BindReadOnlyPaths | tr : ' ')
+            unshare --mount sh -c "${bind:+mount --bind $bind &&} exec $as_user $(value ExecStart)" \\
+                </dev/null >"/var/log/$unit.log" 2>&1 &
             echo $! >"/run/$unit.pid"
-        done""",
+        )
+        for unit; do start "$unit"; done""",
 }
 
 ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}

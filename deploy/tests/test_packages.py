@@ -16,7 +16,7 @@ from machines import Machines
 from package_builds import REPOSITORY, build, commands, run
 
 HOSTS = ["bus1", "bus2", "bus3"]
-UNITS = ["arqonbus-node", "arqonbus-shield"]
+UNITS = ["arqonbus-node", "arqonbus-shield", "arqonbus-shield-files"]
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and package installation need root")
 

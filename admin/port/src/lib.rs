@@ -7,12 +7,14 @@
 
 mod access;
 mod certificate;
+mod connections;
 mod server;
 mod settings;
 mod token;
 
 pub use access::Access;
 pub use certificate::Certificate;
+pub use connections::{Connections, Progress};
 pub use server::serve;
 pub use settings::{File, FileError, Identity, Settings};
 pub use token::read_tokens;

@@ -1,17 +1,11 @@
-//! The accept loop. A connection serves one request. When the port is full, a new connection displaces one that has
-//! not sent its request yet, so idle sockets cannot starve probes.
+//! The accept loop. A connection serves one request.
 
 use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
     convert::Infallible,
     io,
     net::IpAddr,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -29,16 +23,14 @@ use hyper_util::{rt::TokioIo, service::TowerToHyperService};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    task::{AbortHandle, JoinSet},
-    time::{Instant, sleep, timeout_at},
+    time::sleep,
 };
 
-use crate::access::{Access, Caller};
+use crate::{
+    access::{Access, Caller},
+    connections::{Connections, Progress},
+};
 
-/// A new connection cannot be displaced for this long, so that a burst of real requests is queued instead.
-const NEW_GRACE: Duration = Duration::from_millis(100);
-/// There is no grace for this long after a displacement: waiting would let a flood fill the listen backlog.
-const FLOOD_TIME: Duration = Duration::from_secs(1);
 /// Time for the TLS handshake and the request head.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Additional time for the response.
@@ -55,29 +47,6 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 struct Port {
     access: Access,
     routes: TowerToHyperService<Router>,
-}
-
-/// The open connections.
-#[derive(Default)]
-struct Connections {
-    tasks: JoinSet<()>,
-    /// Those that may not have sent a request yet.
-    idle: Vec<Connection>,
-    last_displacement: Option<Instant>,
-}
-
-struct Connection {
-    ip: IpAddr,
-    opened: Instant,
-    task: AbortHandle,
-    progress: Arc<Progress>,
-}
-
-/// What a client has sent so far.
-#[derive(Default)]
-struct Progress {
-    has_bytes: AtomicBool,
-    has_request: AtomicBool,
 }
 
 /// Serves `routes` on at most `count_max` connections until `stop` resolves, then finishes the requests in progress.
@@ -103,7 +72,9 @@ pub async fn serve(
             () = &mut stop => break,
         };
         match accepted {
-            Ok((stream, from)) => connections.spawn(port.clone(), stream, from.ip()),
+            Ok((stream, from)) => {
+                connections.spawn(from.ip(), |progress| port.clone().serve_in_time(stream, from.ip(), progress))
+            }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             // For example, out of file descriptors.
             Err(error) => {
@@ -113,52 +84,7 @@ pub async fn serve(
         }
     }
     drop(listener);
-    connections.idle.iter().filter(|connection| connection.is_idle()).for_each(|connection| connection.task.abort());
-    while connections.tasks.join_next().await.is_some() {}
-}
-
-impl Connection {
-    fn is_idle(&self) -> bool {
-        !self.progress.has_request.load(Relaxed) && !self.task.is_finished()
-    }
-}
-
-impl Connections {
-    async fn wait_for_slot(&mut self, count_max: usize) {
-        while self.tasks.try_join_next().is_some() {}
-        self.idle.retain(Connection::is_idle);
-        if self.tasks.len() < count_max {
-            return;
-        }
-        while let Some(connection) = self.next_to_displace() {
-            let due = connection.opened + NEW_GRACE;
-            if due <= Instant::now() || self.last_displacement.is_some_and(|at| at.elapsed() < FLOOD_TIME) {
-                connection.task.abort();
-                self.last_displacement = Some(Instant::now());
-                break;
-            }
-            if timeout_at(due, self.tasks.join_next()).await.is_ok() {
-                return;
-            }
-        }
-        self.tasks.join_next().await;
-    }
-
-    /// Of the host with the most idle connections, the oldest that has sent nothing, or else its oldest.
-    fn next_to_displace(&self) -> Option<&Connection> {
-        let idle = || self.idle.iter().filter(|connection| connection.is_idle());
-        let mut counts = BTreeMap::<IpAddr, usize>::new();
-        idle().for_each(|connection| *counts.entry(connection.ip).or_default() += 1);
-        idle().min_by_key(|connection| {
-            (Reverse(counts.get(&connection.ip)), connection.progress.has_bytes.load(Relaxed), connection.opened)
-        })
-    }
-
-    fn spawn(&mut self, port: Arc<Port>, stream: TcpStream, ip: IpAddr) {
-        let progress = Arc::<Progress>::default();
-        let task = self.tasks.spawn(port.serve_in_time(stream, ip, progress.clone()));
-        self.idle.push(Connection { ip, opened: Instant::now(), task, progress });
-    }
+    connections.finish().await;
 }
 
 impl Port {

@@ -7,7 +7,7 @@ mod replication;
 mod schemas;
 mod topics;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use arqon_proto::wire::metadata_command::Command;
 use arqon_proto::{Feature, QuotaKind, wire};
@@ -18,7 +18,7 @@ use super::step::{Action, Step, Verb};
 use super::tenant::Tenant;
 use super::write;
 use crate::circuit::plan::changes;
-use crate::{Connector, Control, Error, counted};
+use crate::{Connector, Control, Deletions, Error, counted};
 
 /// A copy of the metadata with the broker's own rules. The caller provides it, so that this crate links no broker.
 pub trait DryRun {
@@ -57,6 +57,10 @@ pub struct Plan {
     pub deletes_everything: bool,
     /// The topics whose replication factor it lowers.
     pub lowered: Vec<String>,
+    /// The stored events that it deletes.
+    pub deletions: Deletions,
+    /// The ids of the topics that it deletes or changes, by name.
+    topic_ids: BTreeMap<String, bytes::Bytes>,
     /// The artifacts topics that it deletes.
     artifacts: Vec<Id>,
 }
@@ -117,9 +121,27 @@ impl Plan {
         planner.delete(&artifacts, &[Kind::Topic]).await?;
         planner.plan.artifacts = artifacts;
 
+        planner.count_deleted_events().await;
         planner.warn_of_unchecked_topics(&deleted);
         planner.warn_of_exceeded_quota(&deleted);
         Ok(planner.plan)
+    }
+
+    /// Plans again, for example after a prompt.
+    ///
+    /// # Errors
+    /// As [`Self::new`], or the new plan differs in its steps or in the topics that lose events.
+    pub async fn check_current(&self, request: Request<'_>) -> Result<(), Error> {
+        let fresh = Self::new(request).await?;
+        let is_same = |(old, new): (&Step, &Step)| old.action == new.action && old.before == new.before;
+        if fresh.steps.len() == self.steps.len()
+            && self.steps.iter().zip(&fresh.steps).all(is_same)
+            && fresh.topic_ids == self.topic_ids
+            && fresh.deletions.topics().all(|topic| self.deletions.topics().any(|shown| shown == topic))
+        {
+            return Ok(());
+        }
+        Err(Error::failed("the tenant has changed since the plan was shown; nothing was changed; run apply again"))
     }
 
     /// Sends the steps in order, and returns the cluster's warnings.

@@ -41,6 +41,8 @@ pub struct Tenant {
     pub schedules: Vec<wire::Schedule>,
     /// The source of each pipeline replay, by its journal topic. A journal is created and deleted with its replay.
     pub journals: BTreeMap<String, String>,
+    /// By name. A topic that is deleted and created again has another id.
+    pub topic_ids: BTreeMap<String, bytes::Bytes>,
 }
 
 impl Tenant {
@@ -69,6 +71,7 @@ impl Tenant {
             self.queues.extend(topic.queue.as_deref().map(|queue| (topic.topic.clone(), *queue)));
             self.key_partitions
                 .extend(topic.growth.as_ref().map(|growth| (topic.topic.clone(), growth.key_partitions)));
+            self.topic_ids.insert(topic.topic.clone(), topic.topic_id.clone());
             self.restored.extend(topic.restore_hold.then(|| topic.topic.clone()));
             self.objects.topics.insert(topic.topic.clone(), Topic::from(topic));
         }

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::connect::ConnectControl;
 use crate::output::counted;
 use crate::progress::warn;
-use crate::{Failure, confirm, output};
+use crate::safeguard::Safeguard;
+use crate::{Failure, output};
 
 /// Arguments of `arqon apply`.
 #[derive(Clone, Debug, clap::Args)]
@@ -24,15 +25,11 @@ pub struct ApplyArgs {
     /// Directory of YAML files, or one file, or - for standard input; repeatable
     #[arg(short = 'f', long = "file", value_name = "DIR", required = true)]
     paths: Vec<PathBuf>,
-    /// Check and show the plan without applying it
-    #[arg(long)]
-    dry_run: bool,
     /// Also delete the objects that are not in the files
     #[arg(long)]
     prune: bool,
-    /// Skip the confirmation prompt for deletions and lower replication factors
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    safeguard: Safeguard,
     /// Let --prune delete all of the tenant's topics
     #[arg(long, requires = "prune")]
     force: bool,
@@ -52,16 +49,17 @@ pub struct ApplyArgs {
 /// A file is invalid, or a change is impossible, not permitted or not confirmed, in which case nothing is changed; or
 /// the control plane is unreachable or rejects a request.
 pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
+    let is_dry_run = args.safeguard.dry_run;
     let files = Files::read(&args.paths)?;
     let request = Request { connector: &args.connect, files: &files, prune: args.prune, dry_run: dry_run::start };
     let mut plan = Plan::new(request).await?;
-    if args.dry_run {
+    if is_dry_run {
         let refusals = super::schema::dry_run::warnings(&args.connect, &plan).await;
         plan.warnings.extend(refusals);
     }
     if !args.json {
         // A closed pipe would otherwise count as success.
-        print(&plan).map_err(|failure| if args.dry_run { failure } else { failure.followed_by(UNCHANGED) })?;
+        print(&plan).map_err(|failure| if is_dry_run { failure } else { failure.followed_by(UNCHANGED) })?;
     }
     if plan.deletes_everything && !args.force {
         return Err(Failure::failed(format!(
@@ -70,18 +68,18 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
             plan.tenant
         )));
     }
-    let refire = Refire { is_allowed: args.refire || args.dry_run, progress: &warn };
+    let refire = Refire { is_allowed: args.refire || is_dry_run, progress: &warn };
     let edges: Vec<_> = plan.steps.iter().flat_map(Step::edge_changes).collect();
     refire.check_changes(&mut *args.connect.control().await?, &edges).await?;
-    let deletion_count = count(&plan, Verb::Delete);
-    if deletion_count > 0 && !args.dry_run && !args.yes {
-        let objects = counted(deletion_count, "object");
-        confirm::confirm(&format!("This deletes {objects} of tenant {:?}; topics lose their events.", plan.tenant))?;
-    }
-    if !plan.lowered.is_empty() && !args.dry_run && !args.yes {
-        confirm::confirm(&format!("This deletes replicas of {}.", plan.lowered.join(", ")))?;
-    }
-    if !args.dry_run {
+    if !is_dry_run {
+        let question = question(&plan);
+        match &question {
+            Some(question) => args.safeguard.confirm(&plan.deletions, question)?,
+            None => args.safeguard.check(&plan.deletions)?,
+        }
+        if (question.is_some() && !args.safeguard.yes) || args.safeguard.must_ask(&plan.deletions) {
+            plan.check_current(request).await?;
+        }
         for warning in plan.execute(request).await? {
             if !plan.warnings.contains(&warning) {
                 if !args.json {
@@ -92,11 +90,24 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
         }
     }
     match plan.steps.len() {
-        _ if args.json => output::json(&document(&plan, args.dry_run)),
+        _ if args.json => output::json(&document(&plan, is_dry_run)),
         0 => Ok(()),
-        _ if args.dry_run => output::line("nothing was changed"),
+        _ if is_dry_run => output::line("nothing was changed"),
         count => output::line(format_args!("applied {}", counted(count, "change"))),
     }
+}
+
+/// What must be confirmed even if the data is not protected.
+fn question(plan: &Plan) -> Option<String> {
+    let mut sentences = Vec::new();
+    if let count @ 1.. = count(plan, Verb::Delete) {
+        let objects = counted(count, "object");
+        sentences.push(format!("This deletes {objects} of tenant {:?}; topics lose their events.", plan.tenant));
+    }
+    if !plan.lowered.is_empty() {
+        sentences.push(format!("This deletes replicas of {}.", plan.lowered.join(", ")));
+    }
+    (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
 const UNCHANGED: &str = "; nothing was changed";
@@ -112,6 +123,9 @@ fn print(plan: &Plan) -> Result<(), Failure> {
         plan.unlisted.iter().try_for_each(|id| output::line(format_args!("  {id}")))?;
     }
     plan.warnings.iter().try_for_each(|warning| output::line(format_args!("warning: {warning}")))?;
+    if !plan.deletions.is_empty() {
+        output::line(format_args!("this {}", plan.deletions.summary()))?;
+    }
     let target = format!("tenant {} on cluster {}", plan.tenant, plan.cluster);
     if plan.steps.is_empty() {
         return output::line(format_args!("{target}: no changes"));
@@ -130,5 +144,6 @@ fn document(plan: &Plan, is_dry_run: bool) -> Value {
         "changes": plan.steps.iter().map(Step::document).collect::<Vec<_>>(),
         "not_in_files": unlisted.collect::<Vec<_>>(),
         "warnings": plan.warnings,
+        "deletes": plan.deletions.document(),
     })
 }

@@ -3,11 +3,13 @@
 mod status;
 mod verify;
 
+use arqon_admin::Deletions;
 use arqon_proto::wire;
 use serde_json::json;
 
 use crate::connect::{ConnectControl, Control};
-use crate::{Failure, change, confirm, output};
+use crate::safeguard::{self, Safeguard};
+use crate::{Failure, change, output};
 
 /// Subcommands of `arqon archive`.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -32,9 +34,8 @@ pub enum ArchiveCommand {
 /// Arguments of `arqon archive disable`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DisableArgs {
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    safeguard: Safeguard,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -73,16 +74,25 @@ async fn disable(args: DisableArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let before = fetch_status(&mut control).await?;
     let count: u64 = before.topics.iter().map(|topic| topic.remote_events).sum();
-    if before.archive.is_some() && !args.yes {
-        confirm::confirm(&format!(
-            "The cluster will lose {} that only the archive has.",
-            output::counted(count, "event")
-        ))?;
+    let mut deletions = Deletions::default();
+    for topic in &before.topics {
+        let is_known = topic.unavailable_partitions == 0;
+        deletions.add(&format!("{}/{}", topic.tenant, topic.topic), is_known.then_some(topic.remote_events));
+    }
+    if args.safeguard.dry_run {
+        let document = json!({ "enabled": before.archive.is_some(), "dropped_events": count });
+        return safeguard::print_dry_run(&deletions, args.json.then_some(document));
+    }
+    if before.archive.is_some() {
+        args.safeguard.confirm(&deletions, "The cluster will lose the events that only the archive has.")?;
     }
     let request = control.request(wire::DisableArchiveRequest {});
     control.client().disable_archive(request).await?;
     match (args.json, before.archive) {
-        (true, archive) => change::json(json!({ "enabled": false, "dropped_events": count }), Some(archive.is_some())),
+        (true, archive) => change::json(
+            json!({ "enabled": false, "dropped_events": count, "deletes": deletions.document() }),
+            Some(archive.is_some()),
+        ),
         (false, Some(_)) => output::line("the cluster no longer has an archive"),
         (false, None) => change::unchanged("the cluster has no archive"),
     }

@@ -3,6 +3,7 @@
 //! The cluster carries out changes itself. These commands request a change and, without `--detach`, wait for it to
 //! finish.
 
+mod accept_time;
 mod add_node;
 pub(super) mod backup;
 mod decommission;
@@ -11,6 +12,7 @@ mod init;
 mod r#move;
 mod rebalance;
 mod recover;
+mod recover_partition;
 mod release_retention;
 mod remove_node;
 pub(super) mod restore;
@@ -54,8 +56,8 @@ pub enum ClusterCommand {
         Writes one directory per host, to copy to /etc/arqonbus, and prints the next steps. It contacts no\n\
         host and overwrites no file.")]
     Init(InitArgs),
-    /// Show the nodes and the partitions they lead
-    #[command(after_help = "Example: arqon cluster status --json")]
+    /// Show the nodes, the partitions they lead, and every problem
+    #[command(after_help = "Examples:\n  arqon cluster status --json\n  arqon cluster status --check")]
     Status(StatusArgs),
     /// Add a node; its configuration must list all nodes, and it waits until it is added
     #[command(
@@ -88,6 +90,14 @@ pub enum ClusterCommand {
     /// Recover from the permanent loss of a quorum; run on the host of a stopped surviving node
     #[command(after_help = "Example: arqon cluster recover --unsafe --config node-1.toml --lost 2,3")]
     Recover(RecoverArgs),
+    /// Continue a partition that has lost its quorum from its surviving replica
+    #[command(after_help = "Example: arqon cluster recover-partition demo.events --partition 1 --dry-run\n\n\
+        Says what may be lost, and asks. The rest of the cluster keeps running.")]
+    RecoverPartition(recover_partition::RecoverPartitionArgs),
+    /// Confirm that the clocks are right after a jump or a long downtime, so that data expires by them again
+    #[command(after_help = "Example: arqon cluster accept-time --dry-run\n\n\
+        Says how many events then expire, and asks. If the clocks are wrong, correct them instead.")]
+    AcceptTime(accept_time::AcceptTimeArgs),
     /// Copy the whole running cluster, with all tenants' data, to a directory or a bucket
     #[command(after_help = "Example: arqon cluster backup --to s3://backups/2031-05-01 --key-file backup.key\n\n\
         The data passes through this machine. A cluster with an archive is also backed up continuously.")]
@@ -152,6 +162,8 @@ pub async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Restore(args) => restore::restore(args).await,
         ClusterCommand::ReleaseRetention(args) => release_retention::release_retention(args).await,
         ClusterCommand::Recover(args) => recover::recover(args).await,
+        ClusterCommand::RecoverPartition(args) => recover_partition::recover_partition(args).await,
+        ClusterCommand::AcceptTime(args) => accept_time::accept_time(args).await,
     }
 }
 

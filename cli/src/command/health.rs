@@ -12,11 +12,14 @@ use crate::{Failure, connect::root_cause, output};
 
 /// The longest reason that is printed, in characters.
 const REASON_SIZE_MAX: usize = 1_000;
+/// The most that is read of a response, in bytes.
+const RESPONSE_SIZE_MAX: usize = 64 << 10;
 
 /// Arguments of `arqon health`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Example: arqon health --config node.toml\n\n\
-    Checks readiness unless --live or --may-stop is given. Exits with 0, or prints the reason and exits with 1.")]
+    Checks readiness unless --live or --may-stop is given. Exits with 0, or prints the reason and exits with 1.\n\
+    A node's other problems, such as an expired certificate, are printed as warnings.")]
 pub struct HealthArgs {
     /// Configuration file of the node, Shield or operator; supplies its admin address, TLS setting and token
     #[arg(long, value_name = "FILE", conflicts_with = "admin")]
@@ -49,17 +52,19 @@ pub struct HealthArgs {
 /// # Errors
 /// The check fails, the server is unreachable, or a file is invalid.
 pub async fn health(args: HealthArgs) -> Result<(), Failure> {
-    let checked = check(&args).await;
+    let mut problems = Vec::new();
+    let checked = check(&args, &mut problems).await;
+    problems.iter().for_each(|problem| eprintln!("arqon: warning: {problem}"));
     if args.json {
         let message = checked.clone().unwrap_or_else(|failure| failure.to_string());
-        output::json(&json!({ "ok": checked.is_ok(), "message": message }))?;
+        output::json(&json!({ "ok": checked.is_ok(), "message": message, "problems": problems }))?;
         return checked.map(drop);
     }
     output::line(checked?)
 }
 
-/// The first line of a successful response.
-async fn check(args: &HealthArgs) -> Result<String, Failure> {
+/// The first line of a successful response. The other lines of a verdict become `problems`.
+async fn check(args: &HealthArgs, problems: &mut Vec<String>) -> Result<String, Failure> {
     let target = match &args.config {
         Some(file) => Target::of_config(file).map_err(|problem| Failure::failed(problem).at(file.display()))?,
         None => Target::of_address(&args.admin, args.admin_token_file.is_some()).map_err(Failure::usage)?,
@@ -81,13 +86,18 @@ async fn check(args: &HealthArgs) -> Result<String, Failure> {
     };
     let mut response = request.send().await.map_err(failed)?;
     let mut body = Vec::new();
-    while body.len() < REASON_SIZE_MAX
+    while body.len() < RESPONSE_SIZE_MAX
         && let Some(chunk) = response.chunk().await.map_err(failed)?
     {
         body.extend_from_slice(&chunk);
     }
     let body = String::from_utf8_lossy(&body);
-    let line: String = body.chars().take_while(|letter| !letter.is_control()).take(REASON_SIZE_MAX).collect();
+    let printable = |line: &str| line.chars().take_while(|letter| !letter.is_control()).take(REASON_SIZE_MAX).collect();
+    let mut lines = body.lines().map(printable);
+    let line: String = lines.next().unwrap_or_default();
+    if matches!(response.status(), StatusCode::OK | StatusCode::SERVICE_UNAVAILABLE) {
+        problems.extend(lines.filter(|line| !line.is_empty()));
+    }
     let problem = match response.status() {
         StatusCode::OK => return Ok(line),
         StatusCode::SERVICE_UNAVAILABLE if !line.is_empty() => line,

@@ -57,7 +57,7 @@ pub enum ReplayCommand {
     Cancel(ChangeArgs),
     /// Delete a finished or cancelled replay
     #[command(after_help = "Example: arqon replay delete genesis-2-1")]
-    Delete(ChangeArgs),
+    Delete(change::DeleteArgs),
     /// Compare the results of a replay with the original results
     #[command(after_help = "Examples:\n  arqon replay diff genesis-2-1 --rules compare.toml\n  \
         arqon replay diff genesis-2-1 --html > diff.html\n  \
@@ -89,7 +89,7 @@ pub enum ReplayCommand {
 /// # Errors
 /// An argument is invalid, or the cluster is unreachable or rejects the request.
 pub async fn replay(command: ReplayCommand) -> Result<(), Failure> {
-    use wire::ReplayChange::{Cancel, Delete, Pause, Resume};
+    use wire::ReplayChange::{Cancel, Pause, Resume};
     match command {
         ReplayCommand::Start(args) => start::start(*args).await,
         ReplayCommand::Status(args) => status::status(args).await,
@@ -97,7 +97,7 @@ pub async fn replay(command: ReplayCommand) -> Result<(), Failure> {
         ReplayCommand::Pause(args) => change::change(args, Pause).await,
         ReplayCommand::Resume(args) => change::change(args, Resume).await,
         ReplayCommand::Cancel(args) => change::change(args, Cancel).await,
-        ReplayCommand::Delete(args) => change::change(args, Delete).await,
+        ReplayCommand::Delete(args) => change::delete(args).await,
         ReplayCommand::Diff(args) => diff::diff(args).await,
         ReplayCommand::Promote(args) => promote::promote(*args).await,
         ReplayCommand::Run(args) => run::run(args).await,

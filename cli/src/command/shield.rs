@@ -1,5 +1,10 @@
 //! `arqon shield`.
 
+mod copy;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
 use arqon_shield::{Config, Shield, StartError};
 use serde_json::json;
 
@@ -7,6 +12,8 @@ use crate::logging::LogArgs;
 use crate::role::ConfigArgs;
 use crate::signals::StopSignals;
 use crate::{Failure, logging, output};
+
+const COPY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `arqon shield`.
 #[derive(Clone, Debug, clap::Args)]
@@ -16,15 +23,43 @@ pub struct ShieldArgs {
     /// Validate the configuration and the files that it names, then exit
     #[arg(long)]
     check: bool,
+    /// Instead of running a Shield, copy the configuration and the files that it names to DIR, readable by all users
+    /// who can reach DIR
+    #[arg(long, value_name = "DIR", conflicts_with = "check")]
+    copy_to: Option<PathBuf>,
+    /// With --copy-to: keep the copies up to date
+    #[arg(long, requires = "copy_to")]
+    watch: bool,
+}
+
+/// Copies the files every second, until SIGINT or SIGTERM.
+async fn keep_copies(config: &Path, target: &Path) -> Result<(), Failure> {
+    let mut signals = StopSignals::listen()?;
+    loop {
+        if let Err(error) = copy::copy(config, target) {
+            tracing::warn!(%error, "cannot copy the Shield's files; it keeps the earlier ones");
+        }
+        if tokio::time::timeout(COPY_INTERVAL, signals.wait()).await.is_ok() {
+            return Ok(());
+        }
+    }
 }
 
 /// Runs a Shield until SIGINT or SIGTERM.
 ///
 /// # Errors
 /// The configuration is invalid, the Shield cannot start, or one of its background tasks has died.
-pub async fn shield(ShieldArgs { file: args, check }: ShieldArgs, log: LogArgs) -> Result<(), Failure> {
-    let config = Config::load(&args.config).map_err(|error| args.failed(error))?;
+pub async fn shield(ShieldArgs { file: args, check, copy_to, watch }: ShieldArgs, log: LogArgs) -> Result<(), Failure> {
     logging::start(log, "info", false);
+    match copy_to {
+        Some(target) if watch => return keep_copies(&args.config, &target).await,
+        Some(target) => {
+            let failed = |error| args.failed(format!("cannot copy it to {}: {error}", target.display()));
+            return copy::copy(&args.config, &target).map_err(failed);
+        }
+        None => {}
+    }
+    let config = Config::load(&args.config).map_err(|error| args.failed(error))?;
     if check {
         Shield::check(&config).map_err(|error| args.failed(error))?;
         return args.report_valid();

@@ -92,12 +92,13 @@ fn secrets_are_private_and_signing_keys_stay_off_the_hosts() {
 fn an_added_host_gets_the_next_id_and_ends_bootstrapping() {
     let folder = tempfile::tempdir().unwrap();
     let load = |path: &str| arqon_spine::Config::load(&folder.path().join(path)).unwrap();
-    succeed(&mut init(folder.path(), "--host a.example --name prod --out one"), b"");
+    succeed(&mut init(folder.path(), "--host a.example --name prod --data /mnt/bus --out one"), b"");
     assert!(load("one/hosts/a.example/node.toml").bootstrap);
     let printed = succeed(&mut init(folder.path(), "--from one --host b.example --out two"), b"");
     assert!(printed.contains("add-node 2 --client b.example:7700 --peer b.example:7701"), "{printed}");
     let added = load("two/hosts/b.example/node.toml");
     assert_eq!((added.node, added.cluster.as_str(), added.peers.len()), (2, "prod", 2));
+    assert_eq!(added.data.to_str(), Some("/mnt/bus"));
     assert!(!load("two/hosts/a.example/node.toml").bootstrap);
 }
 

@@ -21,12 +21,52 @@ pub fn arqon(args: &[&str]) -> Command {
         "ARQONBUS_TOKEN",
         "ARQON_TOKEN_FILE",
         "ARQON_CONTROL",
+        "ARQON_PROTECT_DATA",
         "RUST_LOG",
     ] {
         command.env_remove(name);
     }
     command.args(args).stdin(Stdio::null());
     command
+}
+
+/// `arqon` as the administrator of nodes that run in this process. The words of `line` are its arguments.
+pub fn administer(cluster: &arqon_test_cluster::Cluster, line: &str) -> Command {
+    let list = |address: fn(&arqon_spine::ListenAddresses) -> std::net::SocketAddr| {
+        Vec::from_iter(cluster.addresses.iter().map(|at| address(at).to_string())).join(",")
+    };
+    let mut command = arqon(&Vec::from_iter(line.split(' ')));
+    command.env("ARQON_SERVER", list(|at| at.client)).env("ARQON_CONTROL", list(|at| at.control));
+    command.env("ARQON_TOKEN", cluster.lasting_token());
+    command
+}
+
+/// The payloads of a topic, one on each line.
+pub fn stored(cluster: &arqon_test_cluster::Cluster, topic: &str) -> String {
+    succeed(&mut administer(cluster, &format!("consume {topic} --from earliest --stop-at-end")), b"")
+}
+
+/// Waits until `cluster status --check` succeeds.
+pub fn wait_until_healthy(cluster: &arqon_test_cluster::Cluster) {
+    let is_healthy = || run(&mut administer(cluster, "cluster status --check"), b"").status.success();
+    eventually("the cluster has no problem", arqon_test_cluster::TIMEOUT, is_healthy);
+}
+
+/// Waits for a problem of this kind, and returns it.
+pub fn wait_for_problem(cluster: &arqon_test_cluster::Cluster, kind: &str) -> Value {
+    let mut found = None;
+    eventually(&format!("a {kind} problem is reported"), arqon_test_cluster::TIMEOUT, || {
+        let output = run(&mut administer(cluster, "cluster status --check --json"), b"");
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        found = status["problems"].as_array().and_then(|all| all.iter().find(|it| it["kind"] == kind)).cloned();
+        found.is_some() && !output.status.success()
+    });
+    found.unwrap()
+}
+
+/// The `arqon` command that a problem names as its next step.
+pub fn next_step(problem: &Value) -> &str {
+    problem["message"].as_str().unwrap().split('`').find_map(|quoted| quoted.strip_prefix("arqon ")).unwrap()
 }
 
 /// Runs to completion with `input` on standard input.

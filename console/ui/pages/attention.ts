@@ -17,23 +17,20 @@ function findings(candidates: Candidate[]): Finding[] {
   return candidates.flatMap(([applies, severity, text, href]) => (applies ? [{ severity, text, href }] : []));
 }
 
+/** Kinds of problems that leave all data available and safe for now. */
+const WARNING_KINDS = ["not_ready", "settings", "zone", "link", "time"];
+
 export function clusterFindings(cluster: Schemas["ClusterStatusResponse"]): Finding[] {
   const href = link("cluster");
+  const listed = cluster.problems?.problems.map(({ node, kind, message }): Candidate => {
+    const isNamed = node === "0" || message.startsWith(`node ${node} `);
+    const text = isNamed ? message.charAt(0).toUpperCase() + message.slice(1) : `Node ${node}: ${message}`;
+    return [true, WARNING_KINDS.includes(kind) ? "warn" : "bad", text, href];
+  });
   return findings([
-    [cluster.metadata_leader === "0", "bad", "The cluster has no quorum", href],
-    [cluster.leaderless_count, "bad", `No leader for ${counted(cluster.leaderless_count, "partition")}`, href],
-    ...cluster.nodes.flatMap(({ info, reachable, not_ready, problems, differing_settings }): Candidate[] => [
-      [!reachable, "bad", `Node ${info?.node ?? ""} is unreachable`, href],
-      [reachable && not_ready, "warn", `Node ${info?.node ?? ""} is not ready: ${not_ready}`, href],
-      [problems[0], "bad", `Node ${info?.node ?? ""}: ${problems[0] ?? ""}`, href],
-      [
-        problems.length > 1 && differing_settings.length,
-        "warn",
-        `Node ${info?.node ?? ""} differs from other nodes in ${differing_settings.join(", ")}`,
-        href,
-      ],
+    ...(listed ?? [
+      [true, "warn", "The cluster's health is unknown, because this node's version lists no problems", href],
     ]),
-    ...cluster.zone_risks.map((risk): Candidate => [true, "warn", `Zones: ${risk}`, href]),
     [
       cluster.format < cluster.format_newest,
       "info",

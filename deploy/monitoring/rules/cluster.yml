@@ -171,3 +171,34 @@ groups:
         annotations:
           summary: Topics have fewer replicas than their replication factor
           runbook_url: docs/operating/runbook.md#arqonreplicasmissing
+
+      - alert: ArqonTimeInDoubt
+        expr: arqon_clock_doubt_seconds > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The time is in doubt on {{ $labels.instance }}; correct the clocks, or if they are right, run arqon cluster accept-time
+          runbook_url: docs/operating/runbook.md#arqontimeindoubt
+
+      - alert: ArqonHistoryDiverged
+        expr: arqon_problems{kind="diverged"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A replica on {{ $labels.instance }} has acknowledged events that its leader lacks
+          runbook_url: docs/operating/runbook.md#arqonhistorydiverged
+
+      - alert: ArqonTrustBroken
+        expr: arqon_problems{kind="trust"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot open a new TLS connection to another node
+          runbook_url: docs/operating/runbook.md#arqontrustbroken
+
+      - alert: ArqonProblemPersists
+        expr: arqon_problems{kind!="repaired"} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} has had a {{ $labels.kind }} problem for an hour; see arqon cluster status
+          runbook_url: docs/operating/runbook.md#arqonproblempersists

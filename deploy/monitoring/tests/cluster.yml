@@ -444,3 +444,79 @@ tests:
       - {series: 'arqon_replicas_unplaced{instance="a"}', values: 0x60}
     alert_rule_test:
       - {alertname: ArqonReplicasMissing, eval_time: 40m, exp_alerts: []}
+
+  - name: ArqonTimeInDoubt fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_clock_doubt_seconds{instance="a"}', values: 1x90}
+    alert_rule_test:
+      - alertname: ArqonTimeInDoubt
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The time is in doubt on a; correct the clocks, or if they are right, run arqon cluster accept-time
+              runbook_url: docs/operating/runbook.md#arqontimeindoubt
+  - name: ArqonTimeInDoubt is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_clock_doubt_seconds{instance="a"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: ArqonTimeInDoubt, eval_time: 70m, exp_alerts: []}
+
+  - name: ArqonHistoryDiverged fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_problems{kind="diverged", instance="a"}', values: 1x90}
+    alert_rule_test:
+      - alertname: ArqonHistoryDiverged
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: diverged, instance: a}
+            exp_annotations:
+              summary: A replica on a has acknowledged events that its leader lacks
+              runbook_url: docs/operating/runbook.md#arqonhistorydiverged
+  - name: ArqonHistoryDiverged is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_problems{kind="diverged", instance="a"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: ArqonHistoryDiverged, eval_time: 70m, exp_alerts: []}
+
+  - name: ArqonTrustBroken fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_problems{kind="trust", instance="a"}', values: 1x90}
+    alert_rule_test:
+      - alertname: ArqonTrustBroken
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: trust, instance: a}
+            exp_annotations:
+              summary: Node a cannot open a new TLS connection to another node
+              runbook_url: docs/operating/runbook.md#arqontrustbroken
+  - name: ArqonTrustBroken is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_problems{kind="trust", instance="a"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: ArqonTrustBroken, eval_time: 70m, exp_alerts: []}
+
+  - name: ArqonProblemPersists fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_problems{kind="link", instance="a"}', values: 1x90}
+    alert_rule_test:
+      - alertname: ArqonProblemPersists
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: link, instance: a}
+            exp_annotations:
+              summary: Node a has had a link problem for an hour; see arqon cluster status
+              runbook_url: docs/operating/runbook.md#arqonproblempersists
+  - name: ArqonProblemPersists is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_problems{kind="link", instance="a"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: ArqonProblemPersists, eval_time: 70m, exp_alerts: []}

@@ -1,5 +1,7 @@
 //! Finds the objects that are not in the files, and plans their deletion.
 
+use std::collections::BTreeMap;
+
 use arqon_proto::{TopicClass, closest, wire};
 
 use super::Planner;
@@ -72,6 +74,36 @@ impl Planner<'_> {
             self.push(Step::deletion(id.clone(), action))?;
         }
         Ok(())
+    }
+
+    /// Counts the events that the planned steps delete.
+    pub(super) async fn count_deleted_events(&mut self) {
+        // Several steps may change one topic, and only the final limits count.
+        let mut changes = BTreeMap::<&str, wire::AlterTopicRequest>::new();
+        for step in &self.plan.steps {
+            let name = &step.id.name;
+            let Some(id) = self.tenant.topic_ids.get(name) else { continue };
+            match &step.action {
+                Action::DeleteTopic(_) => {
+                    let journals = self.tenant.journals.iter().filter(|(_, source)| *source == name);
+                    for topic in std::iter::once(name).chain(journals.map(|(journal, _)| journal)) {
+                        self.plan.deletions.add_topic(self.control, topic).await;
+                    }
+                }
+                Action::AlterTopic(request) => {
+                    let change = changes.entry(name).or_insert_with(|| request.clone());
+                    change.retention_ms = request.retention_ms.or(change.retention_ms);
+                    change.retention_bytes = request.retention_bytes.or(change.retention_bytes);
+                    change.strict_retention = request.strict_retention.or(change.strict_retention);
+                    change.keeps_unworked = request.keeps_unworked.or(change.keeps_unworked);
+                }
+                _ => continue,
+            }
+            self.plan.topic_ids.insert(name.clone(), id.clone());
+        }
+        for change in changes.values() {
+            self.plan.deletions.add_alteration(self.control, change).await;
+        }
     }
 
     /// Rejects the deletion of a topic that an unfinished replay writes to.

@@ -69,9 +69,10 @@ pub struct InitArgs {
     /// Name of the cluster
     #[arg(long, default_value = "arqonbus", conflicts_with = "from")]
     name: String,
-    /// Data directory of each --host; nodes that share a machine get DIR/node-N
-    #[arg(long, value_name = "DIR", default_value = DATA_DEFAULT, requires = "hosts")]
-    data: PathBuf,
+    /// Data directory of each --host; nodes that share a machine get DIR/node-N [default: with --from, that of the
+    /// other hosts; otherwise /var/lib/arqonbus]
+    #[arg(long, value_name = "DIR", requires = "hosts")]
+    data: Option<PathBuf>,
     /// Address that each --host listens on [default: 0.0.0.0, :: for an IPv6 address, or its loopback address]
     #[arg(long, value_name = "IP", requires = "hosts")]
     listen: Option<IpAddr>,
@@ -112,7 +113,11 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
         }
     };
     let known_count = inventory.hosts.len();
-    inventory.add(&args.hosts, &args.zones, &absolute(&args.data)?, args.listen)?;
+    let data = match &args.data {
+        Some(data) => absolute(data)?,
+        None => earlier.data(&inventory.hosts).unwrap_or(DATA_DEFAULT).into(),
+    };
+    inventory.add(&args.hosts, &args.zones, &data, args.listen)?;
     inventory.shield_names.extend(args.shield_names.iter().cloned());
     let validity = authority.validity(now, args.ttl)?;
 
@@ -202,8 +207,12 @@ fn ca_steps(out: &Path, validity: &Validity, next_stage: Option<Stage>) -> Strin
     let Some(stage) = next_stage else {
         return format!("{check}\nFinally, give {} to every client. It no longer has the old CA.", ca.display());
     };
+    let keytool = match stage {
+        Stage::Switch => "\nFor a Java truststore, import ca.next.pem: keytool reads only the old CA from ca.pem.",
+        _ => "",
+    };
     format!(
-        "{check}\nWhen all have, and every client trusts both CAs, continue with:\n  \
+        "{check}{keytool}\nWhen all have, and every client trusts both CAs, continue with:\n  \
          arqon cluster init --from {} --out NEW_DIRECTORY --new-ca {}",
         configs::shell_word(&out.to_string_lossy()),
         stage.name()

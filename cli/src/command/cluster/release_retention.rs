@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use arqon_admin::{format_time, millis};
+use arqon_admin::{Deletions, format_time, millis};
 use arqon_proto::{Need, Permission, Session, wire};
 use arqon_sdk::Client;
 use serde_json::json;
@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{CommonArgs, print_change};
 use crate::connect::Control;
+use crate::safeguard::Safeguard;
 use crate::{Failure, confirm};
 
 const NOT_HELD: &str = "no restore holds retention";
@@ -19,12 +20,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(90);
 /// Arguments of `arqon cluster release-retention`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReleaseArgs {
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
-    /// List the topics whose events would expire, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    safeguard: Safeguard,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -39,19 +36,26 @@ pub async fn release_retention(args: ReleaseArgs) -> Result<(), Failure> {
     let status = control.client().cluster_status(request).await?.into_inner();
     let mut expiry = Expiry::default();
     let mut summary = NOT_HELD.to_owned();
+    let mut deletions = Some(Deletions::default());
     if let Some(hold) = status.restore_hold {
+        deletions = Deletions::expired(&mut control, true).await.ok();
         expiry = Expiry::find(&mut control, &args.common.connect.connect.lazy_client()?).await?;
         summary = format!("The backup is from {}.\n{}", format_time(hold.backup_time_ms), expiry.summary());
+        summary += &match &deletions {
+            Some(deletions) => format!("\nIn all tenants, this {}.", deletions.summary()),
+            None => "\nThe number of events that this deletes is unknown.".to_owned(),
+        };
     }
     let is_held = status.restore_hold.is_some();
     let document = json!({
-        "released": !args.dry_run,
+        "released": !args.safeguard.dry_run,
         "held": is_held,
         "expiring_topics": expiry.expiring,
         "unchecked_topics": expiry.unchecked,
         "other_tenants_shown": false,
+        "deletes": deletions.as_ref().map(Deletions::document),
     });
-    if args.dry_run {
+    if args.safeguard.dry_run {
         return print_change(&args.common, Some(false), document, "", &format!("{summary}\ndry run"));
     }
     let session = status.caller.map(|caller| Session {
@@ -64,7 +68,7 @@ pub async fn release_retention(args: ReleaseArgs) -> Result<(), Failure> {
         return Err(Failure::failed(format!("AUTHORIZATION_DENIED: {}", Need::Cluster.refusal(""))));
     }
     if is_held {
-        if !args.yes {
+        if !args.safeguard.yes {
             confirm::confirm(&summary)?;
         }
         let request = control.request(wire::ReleaseRetentionRequest {});
@@ -105,7 +109,7 @@ impl Expiry {
             lines.push(format!("Topics that could not be read, and may lose events: {}", self.unchecked.join(", ")));
         }
         lines.push(
-            "The release also applies to other tenants and to topics hidden from this token, which are not shown."
+            "The release also applies to other tenants and to topics hidden from this token, which this list omits."
                 .into(),
         );
         lines.join("\n")

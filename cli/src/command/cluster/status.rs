@@ -12,6 +12,9 @@ use crate::{Failure, output};
 /// Arguments of `arqon cluster status`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StatusArgs {
+    /// Exit with 1 unless the cluster is known to have no problem
+    #[arg(long)]
+    check: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -22,14 +25,28 @@ pub struct StatusArgs {
 /// Prints the nodes, their leader and replica counts, and the changes in progress.
 ///
 /// # Errors
-/// The control plane is unreachable or rejects the request.
+/// The control plane is unreachable or rejects the request, or `--check` finds a problem.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::ClusterStatusRequest {});
     let status = control.client().cluster_status(request).await?.into_inner();
-    if args.json {
-        return output::json(&cluster_document(&status));
+    let printed = if args.json { output::json(&cluster_document(&status)) } else { print(&status) };
+    if !args.check {
+        return printed;
     }
+    output::ignore_closed(printed)?;
+    match status.problems.as_ref().map(|list| &*list.problems) {
+        Some([]) => Ok(()),
+        Some(problems @ [first, ..]) => Err(Failure::failed(format!(
+            "the cluster has {}: {}",
+            output::counted(problems.len(), "problem"),
+            first.message
+        ))),
+        None => Err(Failure::failed("the cluster's health is unknown, because the node's version lists no problems")),
+    }
+}
+
+fn print(status: &wire::ClusterStatusResponse) -> Result<(), Failure> {
     let leader = match status.metadata_leader {
         0 => "no metadata leader".to_owned(),
         node => format!("metadata led by node {node}"),
@@ -67,11 +84,16 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
         }
     }
     output::table(&header, &rows)?;
-    status.zone_risks.iter().try_for_each(output::line)?;
+    match &status.problems {
+        // The table has the problems that the nodes report themselves.
+        Some(list) => (list.problems.iter().filter(|problem| problem.node == 0 || problem.kind == "unreachable"))
+            .try_for_each(|problem| output::line(&problem.message))?,
+        None => status.zone_risks.iter().try_for_each(output::line)?,
+    }
     if status.format < Feature::NodeSettings.format() {
         output::line("whether the nodes' settings agree is unknown until the cluster is upgraded")?;
     }
-    if let Some(message) = upgrade(&status) {
+    if let Some(message) = upgrade(status) {
         output::line(message)?;
     }
     if let Some(hold) = status.restore_hold {
@@ -81,7 +103,7 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
             arqon_admin::format_time(hold.backup_time_ms)
         ))?;
     }
-    print_changes(&status)
+    print_changes(status)
 }
 
 /// Prints the rebalance, the replica moves and past unsafe recoveries.
@@ -96,8 +118,9 @@ fn print_changes(status: &wire::ClusterStatusResponse) -> Result<(), Failure> {
     status.unsafe_recoveries.iter().try_for_each(|recovery| {
         let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(recovery.time_ms));
         let lost = recovery.lost.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let scope = if lost.is_empty() { "from one replica".to_owned() } else { format!("without nodes {lost}") };
         output::line(format_args!(
-            "{time}: unsafe recovery without nodes {lost}; {} partitions may have lost events",
+            "{time}: unsafe recovery {scope}; {} partitions may have lost events",
             recovery.groups.len()
         ))
     })
@@ -132,6 +155,14 @@ fn state(node: &wire::NodeStatus) -> &'static str {
         (false, false) => "unreachable",
         (false, true) => "leaving, unreachable",
     }
+}
+
+pub(super) fn doubt_document(doubt: wire::TimeDoubt) -> Value {
+    json!({ "clock_ms": doubt.clock_ms, "held_ms": doubt.held_ms, "left_ms": doubt.left_ms })
+}
+
+fn problem_document(problem: &wire::Problem) -> Value {
+    json!({ "node": (problem.node > 0).then_some(problem.node), "kind": problem.kind, "message": problem.message })
 }
 
 fn cluster_document(status: &wire::ClusterStatusResponse) -> Value {
@@ -190,6 +221,8 @@ fn cluster_document(status: &wire::ClusterStatusResponse) -> Value {
         "format": status.format.max(1),
         "format_newest": status.format_newest.max(1),
         "nodes": nodes,
+        "problems": status.problems.as_ref().map(|list| Value::from_iter(list.problems.iter().map(problem_document))),
+        "time_doubt": status.time_doubt.map(doubt_document),
         "restore_hold": status.restore_hold.map(|hold| json!({ "backup_time_ms": hold.backup_time_ms })),
         "rebalance": status.rebalance.as_ref().map(rebalance::status_document),
         "unbalanced": status.unbalanced,

@@ -69,7 +69,8 @@ pub struct RevokeArgs {
     /// With --subject: revoke only tokens issued up to this time [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_past_time, conflicts_with = "id")]
     before: Option<SystemTime>,
-    /// When the last of the tokens expires; the revocation is kept until then [default: in 366 days]
+    /// When the last of the tokens expires; the revocation is kept until then [default: for good, or until the list is
+    /// full and it is over 366 days old]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     expires: Option<SystemTime>,
     #[command(flatten)]
@@ -120,20 +121,23 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     let warning = arqon_admin::warning_of(&response);
     let unconfirmed_nodes = arqon_admin::unconfirmed_nodes(&response);
     let revocation = response.into_inner().revocation.unwrap_or_default();
-    if let Some(warning) = &warning {
-        eprintln!("arqon: warning: revoking {} may have no effect: {warning}", args.selector.description());
-    }
-    // A node of 0.5.0 or earlier keeps a revocation for at most 366 days.
-    if revocation.until < seconds(args.expires) {
-        eprintln!(
-            "arqon: warning: this node keeps the revocation only until {}, and then the tokens work again; upgrade the \
-             nodes and repeat the command",
+    let description = args.selector.description();
+    warning
+        .iter()
+        .for_each(|warning| eprintln!("arqon: warning: revoking {description} may have no effect: {warning}"));
+    // Up to format 18, a revocation ends after 366 days unless it names a time, and up to 0.5.0 even then.
+    let is_cut = args.expires.map_or(!revocation.open_ended, |expires| revocation.until < seconds(Some(expires)));
+    let limit = is_cut.then(|| {
+        format!(
+            "the revocation is kept only until {}, and tokens that last longer then work again; finish the upgrade \
+             and repeat the command",
             format_time(revocation.until * 1_000)
-        );
-    }
+        )
+    });
+    limit.iter().for_each(|limit| eprintln!("arqon: warning: {limit}"));
     if args.common.json {
         let mut document = document(&revocation);
-        document["warning"] = warning.into();
+        document["warning"] = warning.or(limit).into();
         document["unconfirmed_nodes"] = unconfirmed_nodes.into();
         return output::json(&document);
     }
@@ -141,7 +145,7 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
         Some(_) => format!(" issued up to {}", format_time(revocation.before * 1_000)),
         None => String::new(),
     };
-    output::line(format_args!("revoked {}{issued}, in tenant {}", args.selector.description(), revocation.tenant))
+    output::line(format_args!("revoked {description}{issued}, in tenant {}", revocation.tenant))
 }
 
 async fn restore(args: RestoreArgs) -> Result<(), Failure> {
@@ -174,7 +178,7 @@ async fn list(common: CommonArgs) -> Result<(), Failure> {
             revocation.id.clone(),
             revocation.subject.clone(),
             if is_one { String::new() } else { format_time(revocation.before * 1_000) },
-            format_time(revocation.until * 1_000),
+            if revocation.open_ended { "no end".to_owned() } else { format_time(revocation.until * 1_000) },
             revocation.revoked_by.clone(),
         ]
     };
@@ -190,6 +194,7 @@ fn document(revocation: &wire::Revocation) -> Value {
         "subject": named(&revocation.subject),
         "before": if revocation.id.is_empty() { revocation.before.into() } else { Value::Null },
         "until": revocation.until,
+        "open_ended": revocation.open_ended,
         "revoked_by": revocation.revoked_by,
         "time_ms": revocation.time_ms,
     })

@@ -15,8 +15,9 @@ use super::{
     UnprocessedJobs, check_key_order, companions, description, growth, print_key_order, retention, unprocessed_jobs,
 };
 use crate::connect::{ConnectControl, Control};
+use crate::safeguard::{self, Safeguard};
 use crate::time::{millis, parse_duration};
-use crate::{Failure, change, confirm, output};
+use crate::{Failure, change, output};
 
 /// Arguments of `arqon topic alter`.
 #[derive(Clone, Debug, clap::Args)]
@@ -73,12 +74,8 @@ pub struct AlterArgs {
     /// What to do with unprocessed jobs at a retention limit: `drop` deletes them, `keep` rejects new jobs if full
     #[arg(long, value_name = "WHAT")]
     unworked_jobs: Option<UnprocessedJobs>,
-    /// Check the settings and show the plan without applying it
-    #[arg(long)]
-    dry_run: bool,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    safeguard: Safeguard,
     /// Do not wait for replicas, added partitions or spread keys
     #[arg(long)]
     no_wait: bool,
@@ -147,7 +144,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     let mut change = requested(&args)?;
     let mut control = args.connect.control().await?;
     let compaction_flag = args.compaction.first();
-    let needs_plan = args.dry_run || args.replication.is_some() || args.spread_keys || args.release_retention;
+    let needs_plan = args.safeguard.dry_run || args.replication.is_some() || args.spread_keys || args.release_retention;
     let before = status(&mut control, &args.topic).await;
     let before = if needs_plan || compaction_flag.is_some() { before? } else { before.unwrap_or_default() };
     // The request replaces all compaction settings, and needs them to set a retention limit.
@@ -157,13 +154,14 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     }
     change.compaction = current.map(|current| args.compaction.applied_to(current));
     before.description.iter().try_for_each(|before| check_key_order(args.keep_key_order == Some(true), before))?;
-    let plan = Plan::new(&mut control, &change, &before, args.dry_run).await?;
-    if args.dry_run {
+    let plan = Plan::new(&mut control, &change, &before, args.safeguard.dry_run).await?;
+    if args.safeguard.dry_run {
         return print_dry_run(&args, &mut control, &before, &plan).await;
     }
     plan.lines.iter().for_each(|line| eprintln!("{line}"));
-    if let Some(question) = plan.question.as_ref().filter(|_| !args.yes) {
-        confirm::confirm(question)?;
+    match &plan.question {
+        Some(question) => args.safeguard.confirm(&plan.deletions, question)?,
+        None => args.safeguard.check(&plan.deletions)?,
     }
     let request = control.request(change.clone());
     let response = control.client().alter_topic(request).await?;
@@ -189,6 +187,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         let mut document = description(&topic);
         document["unconfirmed_nodes"] = unconfirmed_nodes.into();
         document["groups_at_risk"] = serde_json::json!(at_risk.0);
+        document["deletes"] = plan.deletions.document();
         document["companions_raised"] = raised.iter().map(description).collect();
         return change::json(document, changed);
     }
@@ -209,13 +208,12 @@ async fn print_dry_run(
     let at_risk = warn_of_moved_keys(args, control, before, &topic).await;
     if args.json {
         let mut document = description(&topic);
-        document["dry_run"] = true.into();
         document["plan"] = serde_json::json!(plan.lines);
         document["groups_at_risk"] = serde_json::json!(at_risk.0);
-        return change::json(document, Some(false));
+        return safeguard::print_dry_run(&plan.deletions, Some(document));
     }
     plan.lines.iter().try_for_each(output::line)?;
-    output::line("nothing was changed")
+    safeguard::print_dry_run(&plan.deletions, None)
 }
 
 /// Fails if an older node has ignored a flag.

@@ -3,13 +3,14 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use arqon_admin::Control;
+use arqon_admin::{Control, Deletions, event_count};
 use arqon_proto::wire;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::compaction::{print_status, status_document};
 use crate::connect::ConnectControl;
+use crate::safeguard::{self, Safeguard};
 use crate::{Failure, output};
 
 /// How long a partition may be without a reachable leader.
@@ -25,6 +26,8 @@ pub struct CompactArgs {
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
     #[command(flatten)]
+    safeguard: Safeguard,
+    #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
     #[arg(long)]
@@ -38,11 +41,23 @@ pub struct CompactArgs {
 pub async fn compact(args: CompactArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeTopic { topic: args.topic.clone() });
-    let topic = control.client().describe_topic(request).await?.into_inner().description.unwrap_or_default();
+    let status = control.client().describe_topic(request).await?.into_inner();
+    let topic = status.description.unwrap_or_default();
     let all = || topic.partitions.iter().map(|at| at.partition).collect();
+    let partitions: Vec<u32> = args.partition.map_or_else(all, |only| vec![only]);
+    let mut deletions = Deletions::default();
+    if topic.compaction.is_some() {
+        // Which events have a later one of their key is known only after the pass.
+        let count = |partition: &u32| status.leaders.iter().find(|it| it.partition == *partition).map(event_count);
+        deletions.add(&args.topic, partitions.iter().map(count).sum());
+    }
+    if args.safeguard.dry_run {
+        return safeguard::print_dry_run(&deletions, args.json.then(|| json!({ "topic": args.topic })));
+    }
+    args.safeguard.check(&deletions)?;
     let mut documents = Vec::new();
     let mut held = Vec::new();
-    for partition in args.partition.map_or_else(all, |only| vec![only]) {
+    for partition in partitions {
         let wire::CompactTopicResponse { status, held_by, .. } = pass(&mut control, &args.topic, partition).await?;
         let status = status.unwrap_or_default();
         let held_by = (!held_by.is_empty()).then_some(held_by);
@@ -53,7 +68,9 @@ pub async fn compact(args: CompactArgs) -> Result<(), Failure> {
         held.extend(held_by.map(|holder| format!("partition {partition} is held back by {holder}")));
     }
     if args.json {
-        output::json(&json!({ "topic": args.topic, "complete": held.is_empty(), "partitions": documents }))?;
+        output::json(
+            &json!({ "topic": args.topic, "complete": held.is_empty(), "partitions": documents, "deletes": deletions.document() }),
+        )?;
     }
     if held.is_empty() {
         return Ok(());

@@ -2,12 +2,14 @@
 
 use std::io::IsTerminal;
 
-use arqon_proto::{TopicClass, wire};
+use arqon_admin::{Deletions, stored_events, warning_of};
+use arqon_proto::{Feature, TopicClass, wire};
 use serde_json::{Value, json};
 use tonic::Code;
 
 use super::undo::Undo;
 use crate::connect::{ConnectControl, Control};
+use crate::safeguard::{self, Safeguard};
 use crate::{Failure, confirm, output};
 
 /// Arguments of `arqon topic delete`.
@@ -18,9 +20,8 @@ pub struct DeleteArgs {
     /// For a jobs topic, also delete its result, dead-letter, replay and artifacts topics, unless another topic uses them
     #[arg(long)]
     all: bool,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    safeguard: Safeguard,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -32,6 +33,9 @@ pub struct DeleteArgs {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct TopicContents {
     topic: String,
+    id: bytes::Bytes,
+    /// The cluster's.
+    format: u32,
     /// `None` if some leaders did not respond.
     events: Option<u64>,
     groups: Vec<String>,
@@ -47,14 +51,21 @@ struct TopicContents {
 impl TopicContents {
     fn new(status: &wire::TopicStatus) -> Self {
         let topic = status.description.clone().unwrap_or_default();
-        let is_complete = status.leaders.len() == topic.partitions.len();
-        let count = status.leaders.iter().map(arqon_admin::event_count).sum();
         let mut groups: Vec<String> =
             status.leaders.iter().flat_map(|at| &at.queues).map(|queue| queue.group.clone()).collect();
         groups.sort();
         groups.dedup();
         let has_artifacts = !topic.artifacts_of.is_empty();
-        Self { topic: topic.topic, events: is_complete.then_some(count), groups, has_artifacts, ..Self::default() }
+        let events = stored_events(status);
+        Self {
+            topic: topic.topic,
+            id: topic.topic_id,
+            format: topic.format,
+            events,
+            groups,
+            has_artifacts,
+            ..Self::default()
+        }
     }
 
     /// For example, `demo.jobs (12 events; groups a, b)`.
@@ -71,6 +82,15 @@ impl TopicContents {
         let user = self.used_by.as_ref().map(|user| format!("; used by {user}")).unwrap_or_default();
         let schedules: String = self.schedules.iter().map(|name| format!("; schedule {name}")).collect();
         format!("{} ({events}{groups}{schedules}{user})", self.topic)
+    }
+
+    /// Fails if the topic was re-created, or was empty and no longer is.
+    async fn check_unchanged(&self, control: &mut Control) -> Result<(), Failure> {
+        let current = Self::new(&describe(control, &self.topic).await?);
+        if current.id == self.id && (self.events != Some(0) || current.events == Some(0)) {
+            return Ok(());
+        }
+        Err(Failure::failed(format!("{} has changed while the prompt was open; nothing was changed", self.topic)))
     }
 
     fn document(&self) -> Value {
@@ -98,11 +118,27 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     let (mut also_deleted, mut kept): (Vec<_>, Vec<_>) =
         companions.into_iter().partition(|companion| args.all && companion.used_by.is_none());
     let also_replaced = kept.iter().map(|it| it.topic.clone()).filter(|it| topic.restored_with.contains(it)).collect();
-    let undo = Undo::of(&mut control, &args.topic, also_replaced).await;
-    // Without a terminal there is no prompt, so that scripts keep working.
-    if !args.yes && std::io::stdin().is_terminal() {
-        confirm_deletion(&topic, &also_deleted, &kept, &undo)?;
+    let undo = Undo::of(&mut control, &args.topic, also_replaced, topic.format >= Feature::HeldTime.format()).await;
+    let mut deletions = Deletions::default();
+    std::iter::once(&topic).chain(&also_deleted).for_each(|it| deletions.add(&it.topic, it.events));
+    if args.safeguard.dry_run {
+        let mut document = document(&topic, &also_deleted, &kept, &undo);
+        document["deleted"] = false.into();
+        if !args.json {
+            output::line(plan(&topic, &also_deleted, &kept, &undo))?;
+        }
+        return safeguard::print_dry_run(&deletions, args.json.then_some(document));
     }
+    // Without a terminal there is no prompt, so that scripts keep working.
+    if args.safeguard.must_ask(&deletions) || (!args.safeguard.yes && std::io::stdin().is_terminal()) {
+        safeguard::ask(&deletions, || confirm_deletion(&args.topic, &plan(&topic, &also_deleted, &kept, &undo)))?;
+        for shown in std::iter::once(&topic).chain(&also_deleted) {
+            shown.check_unchanged(&mut control).await?;
+        }
+    } else {
+        safeguard::warn(&deletions);
+    }
+    let mut warnings = Vec::new();
     // The jobs topic goes first, because the cluster does not delete a topic that a jobs topic needs.
     for contents in std::iter::once(&topic).chain(&also_deleted) {
         let name = &contents.topic;
@@ -112,22 +148,16 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
                 eprintln!("arqon: warning: {name} is kept: {}, then run `arqon topic delete {name}`", status.message());
                 kept.push(contents.clone());
             }
-            deleted => drop(deleted?),
+            deleted => warnings.extend(warning_of(&deleted?)),
         }
     }
     also_deleted.retain(|contents| !kept.contains(contents));
+    warnings.iter().for_each(|warning| eprintln!("arqon: warning: {warning}"));
     if args.json {
-        let documents = |topics: &[TopicContents]| topics.iter().map(TopicContents::document).collect::<Vec<_>>();
-        return output::json(&json!({
-            "topic": args.topic,
-            "deleted": true,
-            "events": topic.events,
-            "groups": topic.groups,
-            "schedules": topic.schedules,
-            "also_deleted": documents(&also_deleted),
-            "left": documents(&kept),
-            "undo": undo.document(),
-        }));
+        let mut document = document(&topic, &also_deleted, &kept, &undo);
+        document["deletes"] = deletions.document();
+        document["warnings"] = warnings.into();
+        return output::json(&document);
     }
     eprintln!("arqon: the deletion {}", undo.text(&args.topic));
     output::line(format_args!("deleted {}", args.topic))?;
@@ -139,21 +169,34 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     }
 }
 
-/// Shows what will be deleted and kept, and asks for the topic's name as confirmation.
-fn confirm_deletion(
-    topic: &TopicContents,
-    also_deleted: &[TopicContents],
-    kept: &[TopicContents],
-    undo: &Undo,
-) -> Result<(), Failure> {
+fn document(topic: &TopicContents, also_deleted: &[TopicContents], kept: &[TopicContents], undo: &Undo) -> Value {
+    let documents = |topics: &[TopicContents]| topics.iter().map(TopicContents::document).collect::<Vec<_>>();
+    json!({
+        "topic": topic.topic,
+        "deleted": true,
+        "events": topic.events,
+        "groups": topic.groups,
+        "schedules": topic.schedules,
+        "also_deleted": documents(also_deleted),
+        "left": documents(kept),
+        "undo": undo.document(),
+    })
+}
+
+/// What will be deleted and kept.
+fn plan(topic: &TopicContents, also_deleted: &[TopicContents], kept: &[TopicContents], undo: &Undo) -> String {
     let all: Vec<TopicContents> = std::iter::once(topic).chain(also_deleted).cloned().collect();
-    let mut prompt = format!("This deletes {} and invalidates any saved offsets.\n", listed(&all));
+    let mut text = format!("This deletes {} and invalidates any saved offsets.\n", listed(&all));
     if !kept.is_empty() {
-        prompt += &format!("It keeps {}.\n", listed(kept));
+        text += &format!("It keeps {}.\n", listed(kept));
     }
-    prompt += &format!("The deletion {}.\n", undo.text(&topic.topic));
-    let typed = confirm::ask(&format!("{prompt}Type the name of the topic to delete it"), "--yes")?;
-    if typed == topic.topic {
+    text + &format!("The deletion {}.", undo.text(&topic.topic))
+}
+
+/// Shows the plan, and asks for the topic's name as confirmation.
+fn confirm_deletion(topic: &str, plan: &str) -> Result<(), Failure> {
+    let typed = confirm::ask(&format!("{plan}\nType the name of the topic to delete it"), "--yes")?;
+    if typed == topic {
         return Ok(());
     }
     Err(Failure::failed(format!("not confirmed: {typed:?} is not the name of the topic; nothing was changed")))

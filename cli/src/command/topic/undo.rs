@@ -19,6 +19,8 @@ pub(super) enum Undo {
         backup: wire::TopicBackupStatus,
         /// The kept topics that a restore replaces too.
         also_replaced: Vec<String>,
+        /// Whether the deletion waits for a last backup, and warns if it gets none.
+        backs_up_first: bool,
     },
     Impossible(String),
     Unknown(String),
@@ -26,13 +28,18 @@ pub(super) enum Undo {
 
 impl Undo {
     /// Asks the cluster about a topic that still exists.
-    pub(super) async fn of(control: &mut Control, topic: &str, also_replaced: Vec<String>) -> Self {
+    pub(super) async fn of(
+        control: &mut Control,
+        topic: &str,
+        also_replaced: Vec<String>,
+        backs_up_first: bool,
+    ) -> Self {
         let request = control.request(wire::DescribeTopicBackupRequest { topic: topic.to_owned() });
         let Ok(answer) = timeout(TIMEOUT, control.client().describe_topic_backup(request)).await else {
             return Self::Unknown("the node did not answer in time".to_owned());
         };
         match answer.map(tonic::Response::into_inner) {
-            Ok(backup) if backup.backup_number > 0 => Self::Possible { backup, also_replaced },
+            Ok(backup) if backup.backup_number > 0 => Self::Possible { backup, also_replaced, backs_up_first },
             Ok(backup) => Self::Impossible(backup.problem),
             Err(status) if status.code() == Code::Unimplemented => {
                 Self::Impossible("the node's version cannot restore a topic".to_owned())
@@ -44,16 +51,17 @@ impl Undo {
     /// Continues "the deletion".
     pub(super) fn text(&self, topic: &str) -> String {
         match self {
-            Self::Possible { backup, also_replaced } => {
+            Self::Possible { backup, also_replaced, backs_up_first } => {
                 let first = match also_replaced.as_slice() {
                     [] => String::new(),
                     names => format!(", which needs {} replaced too", names.join(" and ")),
                 };
-                format!(
-                    "can be undone until {} with `arqon topic undelete {topic}`{first}; events after {} may be lost",
-                    format_time(backup.until_ms),
-                    format_time(backup.backup_time_ms)
-                )
+                let until = format_time(backup.until_ms);
+                let risk = match backs_up_first {
+                    true => String::new(),
+                    false => format!("; events after {} may be lost", format_time(backup.backup_time_ms)),
+                };
+                format!("can be undone until {until} with `arqon topic undelete {topic}`{first}{risk}")
             }
             Self::Impossible(reason) => format!("cannot be undone: {reason}"),
             Self::Unknown(reason) => {
@@ -64,7 +72,7 @@ impl Undo {
 
     pub(super) fn document(&self) -> Value {
         match self {
-            Self::Possible { backup, also_replaced } => json!({
+            Self::Possible { backup, also_replaced, .. } => json!({
                 "possible": true,
                 "backup": backup.backup_number,
                 "backup_time_ms": backup.backup_time_ms,

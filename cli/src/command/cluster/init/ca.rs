@@ -135,6 +135,11 @@ impl Ca {
         tree.private(KEY_FILE, self.current.issuer.key().serialize_pem());
         if let Some(next) = &self.next {
             tree.private(NEXT_KEY_FILE, next.issuer.key().serialize_pem());
+            // Java's keytool imports only the first certificate of a file.
+            let is_next =
+                |text: &&str| Root::parse(text, &self.cluster).is_some_and(|it| it.number == next.root.number);
+            let certificate = self.bundle.split_inclusive(PEM_END).find(is_next).unwrap_or_default();
+            tree.public("ca.next.pem", format!("{}\n", certificate.trim()));
         }
     }
 

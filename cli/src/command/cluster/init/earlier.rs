@@ -74,6 +74,14 @@ impl Earlier {
         Ok(Self { configs, model })
     }
 
+    /// The data directory that a new host inherits, without the model's own `node-N`.
+    pub fn data<'a>(&'a self, hosts: &'a [Host]) -> Option<&'a str> {
+        let host = hosts.iter().find(|host| self.model.is_none_or(|model| model == host.node))?;
+        let config = self.named("node.toml").find(|config| config.node == host.node);
+        let data = config.and_then(|config| config.table.get("data")?.as_str()).unwrap_or(&host.data);
+        Some(data.strip_suffix(&format!("/node-{}", host.node)).unwrap_or(data))
+    }
+
     /// The audience that the nodes require in a token, if they name one.
     pub fn audience(&self) -> Option<&str> {
         self.named("node.toml").find_map(|config| config.table.get("auth")?.get("audience")?.as_str())

@@ -1,5 +1,6 @@
 //! What a `topic alter` will do, and whether it must be confirmed.
 
+use arqon_admin::Deletions;
 use arqon_admin::apply::{TopicChange, preview_alter};
 use arqon_admin::key_order::queue_growth_notes;
 use arqon_proto::{Feature, TopicClass, wire};
@@ -15,12 +16,13 @@ pub(super) struct Plan {
     pub lines: Vec<String>,
     /// What the user must confirm.
     pub question: Option<String>,
+    pub deletions: Deletions,
     /// The topics whose settings change.
     pub topics: Vec<String>,
 }
 
 impl Plan {
-    /// Outside a dry run, a change that takes effect at once has an empty plan.
+    /// Outside a dry run, a change that takes effect at once has no lines.
     pub(super) async fn new(
         control: &mut Control,
         change: &wire::AlterTopicRequest,
@@ -28,6 +30,7 @@ impl Plan {
         is_dry_run: bool,
     ) -> Result<Self, Failure> {
         let mut plan = Self::default();
+        plan.deletions.add_alteration(control, change).await;
         let Some(topic) = &before.description else { return Ok(plan) };
         check_format(change, topic)?;
         let is_queue = topic.class == TopicClass::Jobs.name();
