@@ -170,6 +170,11 @@ const CONTROLS: &[Control] = &[
         "a change is acknowledged for nodes that have missed it, and they keep serving",
         &[Attempt::Simulation(&["--settings", "--basic"]), runs("partition-halves", &["append", "settings"])],
     ),
+    bug(
+        "time-not-held",
+        "a node that starts with a wrong clock deletes by it at once",
+        &[runs("clock-boot", &["expiry"]), Attempt::Simulation(&["--faults", "BootClock", "--basic"])],
+    ),
 ];
 
 /// Renders the planted bugs, their tests and their last results in `entries` for the results page.

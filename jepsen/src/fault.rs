@@ -124,6 +124,8 @@ faults! {
     ClockMajority, "clock-majority", 0, [Clock], "the clocks of all nodes but one jump an hour ahead together, then an hour behind";
     Reorder, "reorder", 0, [Network, Reorder], "a tenth of the packets between nodes are duplicated, and a tenth are held back";
     BadSector, "bad-sector", 0, [FuseDisk], "one sector of each segment on a running minority node becomes unreadable for good";
+    ClockAll, "clock-all", 0, [Clock], "the clocks of all nodes jump an hour ahead together, then an hour behind";
+    ClockBoot, "clock-boot", 0, [Clock], "one node or all are killed and start with a clock that is over an hour ahead, then again with one that is behind";
 }
 
 impl fmt::Display for Fault {
@@ -239,7 +241,12 @@ impl Fault {
 
     /// Whether it skews a clock. Only one may be active, because the majority of clocks defines the time.
     fn is_clock(self) -> bool {
-        matches!(self, Self::ClockJump | Self::ClockStrobe | Self::ClockMajority)
+        self.needs().contains(&Requirement::Clock)
+    }
+
+    /// Whether the fault of this name can skew most clocks, which changes the cluster's time.
+    pub(crate) fn changes_time(name: &str) -> bool {
+        [Self::ClockMajority, Self::ClockAll, Self::ClockBoot].iter().any(|fault| fault.name() == name)
     }
 
     /// Whether it is a network fault. Only one may be active, because each affects all nodes.
@@ -270,6 +277,8 @@ impl Fault {
                 | Self::BadRecordAll
                 | Self::FailPoint
                 | Self::ClockMajority
+                | Self::ClockAll
+                | Self::ClockBoot
                 | Self::Join
                 | Self::FsyncPowerCut
                 | Self::EioRead
@@ -283,15 +292,19 @@ impl Fault {
     /// # Errors
     /// The workloads that it needs.
     pub fn suits(self, workloads: &[Kind], is_only_fault: bool) -> Result<(), String> {
-        // These workloads check deadlines or retention. A node that restarts does not know that the clocks have jumped,
-        // and a mix must keep checking deadlines. For Kafka, another fault would change what the recorded seeds do.
-        let timed = [Kind::Expiry, Kind::Jobs, Kind::Composed, Kind::Replay, Kind::Rig, Kind::Compaction, Kind::Kafka];
+        // These workloads check deadlines, which a mix must keep checking. For Kafka, another fault would change what
+        // the recorded seeds do.
+        let timed = [Kind::Jobs, Kind::Composed, Kind::Replay, Kind::Rig, Kind::Compaction, Kind::Kafka];
         match (self, workloads.iter().find(|kind| timed.contains(kind))) {
             (Self::KillShield, _) if !workloads.contains(&Kind::Shield) => Err("needs the shield workload".to_owned()),
-            (Self::ClockMajority, _) if workloads.contains(&Kind::Pipelines) => {
+            (Self::ClockMajority | Self::ClockAll | Self::ClockBoot, _) if workloads.contains(&Kind::Pipelines) => {
                 Err("would delay the schedule of the pipelines workload by an hour".to_owned())
             }
-            (Self::ClockMajority, Some(kind)) if !is_only_fault => {
+            (Self::ClockBoot, Some(kind)) => Err(format!("would move the deadlines of the {} workload", kind.name())),
+            (Self::ClockBoot, _) if workloads.contains(&Kind::Tokens) => {
+                Err("would make the expired token of the tokens workload valid".to_owned())
+            }
+            (Self::ClockMajority | Self::ClockAll, Some(kind)) if !is_only_fault => {
                 Err(format!("works with the {} workload only if it is the only fault", kind.name()))
             }
             _ => Ok(()),

@@ -511,6 +511,8 @@ mod tests {
             &Fault::ClockMajority,
             &Fault::Reorder,
             &Fault::BadSector,
+            &Fault::ClockAll,
+            &Fault::ClockBoot,
         ];
         assert_eq!(without, alone, "these count only for row 20");
     }

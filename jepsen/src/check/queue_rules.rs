@@ -11,7 +11,8 @@ use crate::history::{History, Outcome};
 const CLOCK_JUMP_NS: u64 = 2 * 3_600 * 1_000_000_000;
 
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
-    let jump_ns = if history.faults.iter().any(|fault| fault.f == "clock-majority") { CLOCK_JUMP_NS } else { 0 };
+    let jump_ns =
+        if history.faults.iter().any(|fault| crate::fault::Fault::changes_time(&fault.f)) { CLOCK_JUMP_NS } else { 0 };
     let of_topic = |(topic, events): (&String, &Vec<Event>)| {
         let to_anomaly = |violation: arqon_queue_checks::Violation| {
             let key = format!("{topic}/{}", violation.partition);

@@ -75,7 +75,8 @@ fn has_quorum<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> boo
             "partition-one-way" => cut.push(fault.nodes.split_at(1.min(fault.nodes.len()))),
             "partition-bridge" => cut.push((&fault.nodes[..half], fault.nodes.get(half + 1..).unwrap_or_default())),
             "loss" | "delay" | "reorder" | "bad-record-all" | "roll" | "upgrade" | "clock-jump" | "clock-strobe"
-            | "clock-majority" | "bad-sector" | "wrong-node" | "restart" | "heal" | "not-ready" | "said-wrong" => {}
+            | "clock-majority" | "clock-all" | "bad-sector" | "wrong-node" | "restart" | "heal" | "not-ready"
+            | "said-wrong" => {}
             _ => return false,
         }
     }

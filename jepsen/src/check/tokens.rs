@@ -13,7 +13,10 @@ const SETTLE_NANOS: u64 = 5 * NANOS;
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
     let is_excused = |access: &Access| {
         // Most clocks define the cluster's time.
-        let mut jumps = history.faults.iter().filter(|fault| fault.f == "clock-majority" && fault.time <= access.time);
+        let mut jumps = history
+            .faults
+            .iter()
+            .filter(|fault| crate::fault::Fault::changes_time(&fault.f) && fault.time <= access.time);
         TIMED.contains(&access.token.as_str())
             && jumps.any(|fault| fault.ended.is_none_or(|ended| access.time < ended + SETTLE_NANOS))
     };

@@ -1,10 +1,11 @@
-//! Clock faults: one node's clock jumps by an hour, or flips back and forth. Only `clock-majority` skews several clocks
-//! at a time, because the majority of clocks defines the cluster's time and so the age of its records.
+//! Clock faults: clocks jump by an hour, flip back and forth, or are wrong at boot. Only `clock-majority`, `clock-all`
+//! and `clock-boot` skew several clocks at a time.
 //!
 //! Other faults can start and end while a clock is skewed.
 
 use std::{path::Path, time::Duration};
 
+use rand::RngExt;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -16,6 +17,8 @@ use crate::cluster::Error;
 
 /// Size of a jump.
 const JUMP_SECONDS: i64 = 3_600;
+/// A node takes a shorter gap at boot for its own downtime.
+const GAP_SECONDS: i64 = 4_000;
 /// Time between two clock changes. It must exceed libfaketime's cache duration.
 const STEP_INTERVAL: Duration = Duration::from_millis(2_500);
 /// Number of changes in a strobe.
@@ -33,7 +36,8 @@ pub struct Skew {
 /// The offsets for a fault, in reverse order.
 fn steps(fault: Fault) -> Vec<i64> {
     let count = if fault == Fault::ClockStrobe { STROBE_COUNT } else { 2 };
-    let skew = (0..count).map(|step| if step % 2 == 0 { JUMP_SECONDS } else { -JUMP_SECONDS });
+    let seconds = if fault == Fault::ClockBoot { GAP_SECONDS } else { JUMP_SECONDS };
+    let skew = (0..count).map(|step| if step % 2 == 0 { seconds } else { -seconds });
     skew.chain([0]).rev().collect()
 }
 
@@ -49,17 +53,27 @@ impl Nemesis<'_> {
             Fault::ClockMajority => {
                 (0, self.cluster.nodes().into_iter().filter(|other| *other != node).collect::<Vec<_>>())
             }
+            Fault::ClockAll => (0, self.cluster.nodes()),
+            Fault::ClockBoot if self.random.random_bool(0.7) => (0, self.cluster.nodes()),
             _ => (node, vec![node]),
         };
         self.begins(fault, label, &nodes).await;
-        self.next_offset(&Active { nodes, ..Self::over(fault, label) }, Skew { steps: steps(fault), skew_max: 0 })
+        self.next_offset(&Active { nodes, ..Self::over(fault, label) }, Skew { steps: steps(fault), skew_max: 0 }).await
     }
 
     /// Applies the next offset; `None` if there is none left.
-    fn next_offset(&self, active: &Active, mut skew: Skew) -> Result<Option<Active>, Error> {
+    async fn next_offset(&mut self, active: &Active, mut skew: Skew) -> Result<Option<Active>, Error> {
         let Some(seconds) = skew.steps.pop() else { return Ok(None) };
+        let booting = if active.fault == Fault::ClockBoot && seconds != 0 { &*active.nodes } else { &[] };
+        for node in booting {
+            self.cluster.kill(*node).await?;
+        }
         for node in &active.nodes {
             set(&self.cluster.clock(*node)?, seconds)?;
+        }
+        if !booting.is_empty() {
+            self.restart_nodes(active).await?;
+            self.settle().await;
         }
         Ok(Some(Active { until: Instant::now() + STEP_INTERVAL, undo: Undo::Clock(skew), ..active.clone() }))
     }
@@ -80,7 +94,7 @@ impl Nemesis<'_> {
             if Instant::now() >= self.end {
                 skew.steps.truncate(1);
             }
-            return self.next_offset(active, skew);
+            return self.next_offset(active, skew).await;
         }
         let is_proven = skew.skew_max > JUMP_SECONDS as u64 / 2;
         self.record_proof(fault, node, is_proven, format!("the time was off by {} s", skew.skew_max));

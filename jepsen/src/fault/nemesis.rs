@@ -206,7 +206,9 @@ impl<'a> Nemesis<'a> {
             Fault::Pause | Fault::PauseLeader => self.pause(fault).await,
             Fault::Roll => self.roll().await,
             Fault::Upgrade => self.upgrade().await,
-            Fault::ClockJump | Fault::ClockStrobe | Fault::ClockMajority => self.clock(fault).await,
+            Fault::ClockJump | Fault::ClockStrobe | Fault::ClockMajority | Fault::ClockAll | Fault::ClockBoot => {
+                self.clock(fault).await
+            }
             Fault::PartitionHalves
             | Fault::PartitionOneWay
             | Fault::PartitionBridge

@@ -5,6 +5,10 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use arqon_proto::{Claims, TokenAlgorithm, TokenKeyPair, TokenSigner};
 use arqon_sdk::{Client, Options};
 use arqon_spine::{Archive, Auth, AuthKey, Config, Listen, Log, Peer, Secret, Storage};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 
 use crate::{
     machine::{Machine, small_options},
@@ -98,9 +102,13 @@ fn address(number: u8, port: u16) -> String {
     format!("127.0.0.{number}:{port}")
 }
 
-/// Where a node serves its metrics.
-pub fn admin_address(number: u8) -> String {
-    address(number, ADMIN_PORT)
+/// The whole response of a node's admin port.
+pub async fn admin_get(number: u8, path: &str) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(address(number, ADMIN_PORT)).await?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await?;
+    Ok(text)
 }
 
 /// A node that joins later knows the `count` founding nodes.
@@ -138,7 +146,7 @@ fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
             client: address(number, CLIENT_PORT),
             peer: address(number, PEER_PORT),
             control: address(number, CONTROL_PORT),
-            admin: admin_address(number),
+            admin: address(number, ADMIN_PORT),
         },
         auth: Auth {
             audience: AUDIENCE.to_owned(),
@@ -174,9 +182,9 @@ impl Cluster {
             sub: "sim".to_owned(),
             tenant_id: TENANT.to_owned(),
             aud: AUDIENCE.to_owned(),
-            // Clocks may be skewed by an hour.
-            exp: now + 24 * 3_600,
-            iat: now - 3_600,
+            // Clocks may be skewed by a month.
+            exp: now + 40 * 86_400,
+            iat: now - 40 * 86_400,
             role: "admin".to_owned(),
             // The workload also changes membership, moves partitions and transfers leadership.
             permissions: vec!["admin:cluster".to_owned()],

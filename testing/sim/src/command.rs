@@ -41,6 +41,18 @@ enum Command {
     Found(FoundArgs),
     /// Measure how long clients wait after one fault, and print that as JSON.
     Failover(FailoverArgs),
+    /// Stop the nodes that `/may-stop` approves during random faults, and print what became unavailable as JSON.
+    MayStop {
+        /// Number of brokers.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
+        nodes: u8,
+        /// How often a node is asked.
+        #[arg(long, default_value_t = 10)]
+        rounds: u32,
+        /// Determines the faults and the nodes.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Count the requests and log entries of a job and of idle workers, and print them as JSON.
     Costs {
         /// Determines the delays of packets and disks.
@@ -222,6 +234,11 @@ pub fn main() -> ExitCode {
         Command::Scale { nodes, seed } => {
             println!("{}", serde_json::json!(crate::scale::run(nodes, seed)));
             std::process::exit(0)
+        }
+        Command::MayStop { nodes, rounds, seed } => {
+            let report = crate::may_stop::run(nodes, rounds, seed);
+            println!("{}", serde_json::json!(report));
+            std::process::exit(i32::from(!report.violations.is_empty()))
         }
         Command::Costs { seed } => {
             println!("{}", serde_json::json!(crate::costs::run(seed)));

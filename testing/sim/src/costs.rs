@@ -8,14 +8,12 @@ use arqon_sdk::{Client, Error, NewEvent, ProducerOptions, WorkerOptions};
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
     task::JoinSet,
     time::{Instant, sleep},
 };
 
 use crate::{
-    cluster::{Access, admin_address},
+    cluster::{Access, admin_get},
     random::Random,
     scripted::Run,
     workload::create_topic,
@@ -124,9 +122,7 @@ async fn measure(count: u32, work: impl Future<Output = Result<(), Error>>) -> R
 pub(crate) async fn counters(node_count: u8) -> std::io::Result<[f64; 2]> {
     let mut text = String::new();
     for node in 1..=node_count {
-        let mut stream = TcpStream::connect(admin_address(node)).await?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-        stream.read_to_string(&mut text).await?;
+        text += &admin_get(node, "/metrics").await?;
     }
     let sum = |name: &str| text.lines().filter_map(|line| line.strip_prefix(name)?.parse::<f64>().ok()).sum();
     Ok(["arqon_requests_total ", "arqon_log_appended_entries_total "].map(sum))

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     cluster::Access,
     random::Random,
-    scripted::{MS, Run, STEP_TIMEOUT_NS},
+    scripted::{MS, Run},
     system::{self, now_ns},
     trace,
     workload::{
@@ -128,11 +128,7 @@ impl Run {
             Scenario::Freeze => self.world.pause(machine.host(), u64::MAX),
             Scenario::Power => machine.cut_power(&mut self.world),
             Scenario::Kill => machine.kill(&mut self.world),
-            Scenario::Stop | Scenario::Restart => {
-                machine.request_stop(&mut self.world);
-                self.world.run_until(now_ns() + STEP_TIMEOUT_NS, &mut |_, _| machine.has_stopped());
-                machine.kill(&mut self.world);
-            }
+            Scenario::Stop | Scenario::Restart => self.stop(victim),
             Scenario::Slow => {
                 let hosts = self.cluster.hosts();
                 for (from, to) in hosts.iter().flat_map(|from| hosts.iter().map(|to| (*from, *to))) {

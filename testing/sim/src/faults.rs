@@ -1,5 +1,6 @@
 //! Plans faults from the seed and injects them.
 
+mod clocks;
 mod corruption;
 mod crashes;
 mod links;
@@ -69,10 +70,14 @@ pub enum Kind {
     Members,
     /// A node loses entries that an isolated minority lacks, and then forms the only majority with that minority.
     CorruptSwap,
+    /// All wall clocks jump together, by up to a month in either direction.
+    ClockOfAll,
+    /// One node or all are killed, and boot with such a clock.
+    BootClock,
 }
 
 /// All kinds.
-pub const KINDS: [Kind; 20] = [
+pub const KINDS: [Kind; 22] = [
     Kind::Kill,
     Kind::KillOfMany,
     Kind::Restart,
@@ -93,6 +98,8 @@ pub const KINDS: [Kind; 20] = [
     Kind::Hole,
     Kind::Members,
     Kind::CorruptSwap,
+    Kind::ClockOfAll,
+    Kind::BootClock,
 ];
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -122,6 +129,7 @@ enum Step {
     /// The second phase of a swap in which the victim's logs are corrupted.
     CorruptSwap(Swap),
     HealLinks,
+    HealClocks,
     HealDisk(usize),
 }
 
@@ -266,6 +274,7 @@ impl Faults {
                     trace::event("the network is healed");
                     system::with_network(|network| network.links.heal());
                 }
+                Step::HealClocks => clocks::set_all(cluster, 0),
                 Step::HealDisk(index) => self.heal_disk(index, world, cluster),
             }
         }
@@ -326,6 +335,10 @@ impl Faults {
                 let is_tolerated = self.skew_one_clock_only && skew_ms.abs() < TOLERATED_SKEW_MS;
                 set_skew_ms(host, if is_right || is_tolerated { 0 } else { skew_ms });
             }
+            // The checks of deadlines need most clocks to be right.
+            Kind::ClockOfAll | Kind::BootClock if self.skew_one_clock_only => return,
+            Kind::ClockOfAll => self.jump_all_clocks(cluster),
+            Kind::BootClock => self.boot_with_wrong_clock(index, world, cluster),
             Kind::Rot => return self.rot(world, cluster),
             Kind::Files => return self.corrupt_file(world, cluster),
             Kind::Hole => return self.begin_hole(world, cluster),
@@ -380,8 +393,8 @@ impl Faults {
 /// Draws one to four fault kinds.
 fn draw(random: &mut Random) -> Vec<Kind> {
     let mut kinds = KINDS.to_vec();
-    // It runs only on request, so that the seeds that found bugs keep their faults.
-    kinds.retain(|kind| *kind != Kind::CorruptSwap);
+    // Later kinds run only on request, so that the seeds that found bugs keep their faults.
+    kinds.retain(|kind| *kind < Kind::CorruptSwap);
     let wanted = random.range(1..5) as usize;
     while kinds.len() > wanted {
         kinds.remove(random.range(0..kinds.len() as u64) as usize);

@@ -15,6 +15,7 @@
 //!   costs.rs     no faults, to count the requests and entries of a job
 //!   scale.rs     no faults, to count idle and metadata traffic by cluster size
 //!   failover.rs  one fault instead of many, to measure how long clients wait
+//!   may_stop.rs  lasting faults, to test the answers of `/may-stop`
 //!   trace.rs  the event trace and its hash
 //! ```
 
@@ -29,6 +30,7 @@ mod history;
 mod invariants;
 mod logs;
 mod machine;
+mod may_stop;
 mod network;
 mod object_store;
 mod policy;
@@ -46,4 +48,5 @@ mod world;
 pub use command::main;
 pub use costs::Cost;
 pub use failover::FailoverReport;
+pub use may_stop::MayStopReport;
 pub use run::Report;

@@ -234,9 +234,10 @@ pub fn run(settings: &Settings) -> Report {
     trace::event(&format!("seed {}, {} nodes, faults {:?}", settings.seed, node_count, faults.kinds()));
     let features = Features::draw(settings);
     let mut queues = Vec::new();
+    let changes_time = faults.kinds().iter().any(|kind| matches!(kind, Kind::ClockOfAll | Kind::BootClock));
     let jobs = if settings.seed.is_multiple_of(2) { QueueKind::Composed } else { QueueKind::Jobs };
     for (kind, percent) in [(jobs, JOB_OPTIONS_PERCENT), (QueueKind::Replay, REPLAY_PERCENT)] {
-        if random.percent(percent) || settings.queues {
+        if (random.percent(percent) && !changes_time) || settings.queues {
             queues.push(queue_checks::Queue::new(kind, &cluster.access, &mut random));
         }
     }

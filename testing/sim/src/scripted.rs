@@ -34,6 +34,14 @@ impl Run {
         self.world.run_until(now_ns() + ms * MS, &mut |_, _| false);
     }
 
+    /// Shuts a node down.
+    pub fn stop(&mut self, index: usize) {
+        let machine = &mut self.cluster.machines[index];
+        machine.request_stop(&mut self.world);
+        self.world.run_until(now_ns() + STEP_TIMEOUT_NS, &mut |_, _| machine.has_stopped());
+        machine.kill(&mut self.world);
+    }
+
     /// Runs `work` on the clients' machine.
     pub fn complete<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
         let (sender, receiver) = mpsc::channel();

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use arqon_queue_checks::Operation;
-use arqon_sim::{Cost, FailoverReport, Report};
+use arqon_sim::{Cost, FailoverReport, MayStopReport, Report};
 
 /// `ARQON_SIM_PROGRAM` names a release build for the slow tests.
 fn simulator() -> Command {
@@ -56,6 +56,20 @@ fn disks_that_ignore_syncs_are_detected() {
     let caught = (1..=5).map(|seed| run(seed, &["--faults", "PowerOfAll", "--lying-disks"]));
     let names: Vec<String> = caught.flat_map(|report| report.violation).map(|(name, _)| name).collect();
     assert!(names.iter().any(|name| name == "acked-is-never-lost"), "{names:?}");
+}
+
+#[test]
+fn nothing_is_lost_when_all_clocks_are_wrong() {
+    let report = run(3, &["--faults", "ClockOfAll,BootClock", "--nodes=3", "--length=15s"]);
+    assert!(report.faults.contains_key("ClockOfAll") && report.faults.contains_key("BootClock"), "{report:?}");
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
+#[test]
+fn every_available_group_survives_an_approved_stop() {
+    let output = simulator().args(["may-stop", "--rounds=5"]).output().unwrap();
+    let report: MayStopReport = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(report.approved_count > 0 && report.refused_count > 0 && report.violations.is_empty(), "{report:?}");
 }
 
 fn failover(scenario: &str, nodes: u64, seed: u64) -> FailoverReport {
