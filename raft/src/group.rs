@@ -405,7 +405,7 @@ impl Group {
     }
 
     pub(crate) fn halt_diverged(&self, index: RaftIndex) {
-        self.inner.halt.set_diverged(index, self.inner.log.next_offset());
+        self.inner.halt.set_diverged(index);
     }
 
     /// Whether other replicas may have the entries that are damaged here: some exist, and no repair has failed yet.
@@ -425,15 +425,26 @@ impl Group {
     /// Whether this replica leads and the voter on `node` has everything but the last few entries.
     #[must_use]
     pub fn is_caught_up(&self, node: NodeId) -> bool {
+        self.progress_of(node).is_some_and(|(matching, last)| last.saturating_sub(matching) <= CAUGHT_UP_LAG_MAX)
+    }
+
+    /// Whether this replica leads and the voter on `node` has every entry from before `time_ms`. A few entries can be a
+    /// large backlog.
+    #[must_use]
+    pub fn has_entries_before(&self, node: NodeId, time_ms: u64) -> bool {
+        let is_recent = |index| self.inner.log.header(RaftIndex(index)).is_ok_and(|header| header.time_ms >= time_ms);
+        self.progress_of(node).is_some_and(|(matching, last)| matching >= last || is_recent(matching + 1))
+    }
+
+    /// The last index that the voter on `node` is known to have, and that of this leader.
+    fn progress_of(&self, node: NodeId) -> Option<(u64, u64)> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        let mut voters = membership.voter_ids();
         let is_on_node = |id: &u64| membership.get_node(id).is_some_and(|at| at.node == node.0);
-        let Some(target) = voters.find(is_on_node) else { return false };
-        let matching = metrics.replication.as_ref().and_then(|targets| targets.get(&target)?.as_ref());
-        let last_index = metrics.last_log_index.unwrap_or_default();
-        matching.is_some_and(|matching| last_index.saturating_sub(matching.index()) <= CAUGHT_UP_LAG_MAX)
+        let target = membership.voter_ids().find(is_on_node)?;
+        let matching = metrics.replication.as_ref()?.get(&target)?.as_ref()?;
+        Some((matching.index(), metrics.last_log_index.unwrap_or_default()))
     }
 
     /// The voters' nodes; two sets during joint consensus.

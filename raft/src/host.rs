@@ -322,6 +322,9 @@ impl Host {
                 }
                 Err(error) => return Err(io(io::Error::other(error))),
             };
+            if self.shared.store.has_diverged(group, replica).map_err(io)? {
+                return Err(OpenError::Halted { group, replica, reason: crate::panic_guard::diverged_reason() });
+            }
             spec.install_seed(&log).await?;
             let installed = InstalledSlot::default();
             let (readable_tx, readable) = watch::channel(Readable::default());

@@ -10,7 +10,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
 
-use arqon_proto::{GroupId, Offset, RaftIndex};
+use arqon_proto::{GroupId, RaftIndex};
 use tokio::sync::watch;
 
 /// The reason while the panic that poisoned the state's lock has not been reported yet.
@@ -36,6 +36,12 @@ pub fn panic_message(payload: &(dyn Any + Send)) -> &str {
     }
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message")
+}
+
+pub(crate) fn diverged_reason() -> String {
+    format!(
+        "{DIVERGED}: a leader has contradicted its committed entries, so the others may have lost acknowledged events"
+    )
 }
 
 /// Why a replica has halted, if it has. Clones share the reason.
@@ -76,14 +82,11 @@ impl HaltState {
         }
     }
 
-    /// Halts the replica because its committed entries differ from the leader's. Its events end at `end`.
-    pub(crate) fn set_diverged(&self, index: RaftIndex, end: Offset) {
-        let reason = format!(
-            "{DIVERGED}: the leader contradicts the committed entry {index}, so the other replicas may have lost \
-             acknowledged events, up to offset {end}"
-        );
+    /// Halts the replica because its committed entries differ from the leader's, at `index` or before.
+    pub(crate) fn set_diverged(&self, index: RaftIndex) {
+        let reason = diverged_reason();
         if self.reason.send_if_modified(|known| known.is_none() && known.replace(reason.clone()).is_none()) {
-            tracing::error!(group = self.group.0, "replica stopped: {reason}");
+            tracing::error!(group = self.group.0, index = index.0, "replica stopped: {reason}");
         }
     }
 

@@ -241,9 +241,14 @@ impl Connection {
         let mut request = append_request(append, body)?;
         let group = self.shared.groups.get(group, replica);
         if let Ok(group) = &group
+            && group.halted().is_none()
             && let Some(index) = divergence::find(group.log(), &request, append.prev_digest)
         {
             group.halt_diverged(index);
+            // A later leader's appends may not show the difference.
+            if let Err(error) = self.shared.store.mark_diverged(group.id(), group.replica()) {
+                tracing::error!(group = group.id().0, %error, "cannot record that a replica has diverged");
+            }
         }
         let halted = group.as_ref().ok().and_then(Group::halted).map(|reason| error_message(Code::Stopped, reason));
         match (group, halted.or_else(|| storage_full(&self.shared, &request))) {

@@ -54,6 +54,8 @@ pub(crate) const VOTE_FILE: &str = "vote";
 pub(crate) const REWRITE_FILE: &str = "rewrite";
 /// Marker created when the log turns out to have lost acknowledged entries: it must not be opened again.
 pub(crate) const INCOMPLETE_FILE: &str = "incomplete";
+/// Empty. A leader has contradicted the log's committed entries, so the log must stay as it is.
+pub(crate) const DIVERGED_FILE: &str = "diverged";
 
 /// The type of a sealed block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,8 +20,9 @@ use crate::engine::Engine;
 use crate::error::OpenError;
 use crate::flush::encode_vote;
 use crate::layout::{
-    BlockType, IDENTITY_FILE, INCOMPLETE_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR,
-    STOPS_FILE, TIME_FILE, VOTE_FILE, decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
+    BlockType, DIVERGED_FILE, IDENTITY_FILE, INCOMPLETE_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest,
+    PLACED_FILE, POOL_DIR, STOPS_FILE, TIME_FILE, VOTE_FILE, decode_identity, encode_identity, log_dir, parse_log_dir,
+    seal, unseal,
 };
 use crate::log::{Log, wait};
 use crate::metrics::Metrics;
@@ -314,6 +315,26 @@ impl Store {
             disk.remove(&join(&dir, VOTE_FILE)).or(Err(error))?;
         }
         disk.sync_dir(&dir)
+    }
+
+    /// Records that the other replicas of a log have another history. Durable on return.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn mark_diverged(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
+        let _change = self.begin_change()?;
+        let disk = self.handle.engine.disk.as_ref();
+        let dir = log_dir(group, replica);
+        disk.create(&join(&dir, DIVERGED_FILE))?.sync()?;
+        disk.sync_dir(&dir)
+    }
+
+    /// Whether [`Store::mark_diverged`] was called for this log.
+    ///
+    /// # Errors
+    /// The log does not exist, or the disk failed.
+    pub fn has_diverged(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
+        Ok(self.handle.engine.disk.list(&log_dir(group, replica))?.iter().any(|name| name == DIVERGED_FILE))
     }
 
     /// Deletes a log, even if it is open; its handles fail from then on. Blocks on disk I/O. Its files are removed,

@@ -105,6 +105,7 @@ async fn a_replica_whose_history_is_contradicted_stops_and_keeps_its_events() {
     cluster.restart(0).await;
     let problem = wait_for_problem(&cluster, "diverged");
     assert_eq!((&problem["node"], next_step(&problem)), (&1.into(), "log dump"));
+    assert!(cluster.data(0).join("logs").read_dir().unwrap().any(|log| log.unwrap().path().join("diverged").exists()));
 
     cluster.stop(0).await;
     let dump = succeed(arqon(&["log", "dump"]).arg(cluster.data(0)), b"");

@@ -7,6 +7,7 @@ use arqon_proto::{
     Feature, OPERATOR_TOPIC, Session,
     wire::{self, metadata_command::Command, read_backup_request::Step},
 };
+use arqon_spine_cluster::cluster::archive_problems;
 use arqon_spine_cluster::{
     backup::{Backups, snapshot},
     cluster::Health,
@@ -49,23 +50,12 @@ impl ArchiveApi {
         let status = self.backups.as_ref().and_then(|backups| backups.status());
         let is_checking = status.as_ref().is_some_and(|status| !status.check.is_idle);
         let status = status.unwrap_or_default();
-        let unconfirmed = self.router.replicas.open().iter().find_map(|partition| partition.confirmation_problem());
-        let upload_problem = self.router.replicas.open().iter().find_map(|partition| partition.upload_problem());
-        let problems = [
-            status.backup_problem,
-            status.key_problem,
-            status.upkeep_problem,
-            status.restore_problem,
-            status.check.problem,
-            upload_problem,
-            unconfirmed,
-        ];
         ArchiveReport {
             is_configured: self.backups.is_some(),
             is_checking,
             read_losses,
             has_checked: status.check.lost_count > 0 || (status.check.is_idle && status.check.time_ms > 0),
-            problems: problems.into_iter().flatten().collect(),
+            problems: archive_problems(&self.router, status),
         }
     }
 

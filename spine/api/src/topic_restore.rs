@@ -138,7 +138,9 @@ impl ArchiveApi {
             None => wire::ClusterBackup::default(),
         };
         if search.first_group(&newest) != first_group(topic) {
-            return Err(invalid("topic", "it has not been backed up yet since it was created or restored"));
+            let problem = "it has not been backed up yet since it was created or restored".to_owned();
+            let until_ms = self.health.clock.now_ms().saturating_add(backups.node.config.backup_retention_ms);
+            return Ok(wire::TopicBackupStatus { until_ms, problem, ..Default::default() });
         }
         let backup = search.consistent(newest).await?;
         backup.check_unshared(live)?;

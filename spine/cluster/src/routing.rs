@@ -250,8 +250,8 @@ impl Router {
         };
         let name = format!("{}/{index}", topic.config.name);
         let message = format!(
-            "partition {name} is stopped by an internal error (a panic); its data is kept, and an administrator has to restart \
-             the nodes with a fixed version or delete the topic (see `arqon cluster status`)"
+            "partition {name} is stopped by an internal error (a panic) or a diverged history; its data is kept, \
+             and `arqon cluster status` tells an administrator the next step"
         );
         let is_whole_topic = topic.partitions.iter().all(|at| self.halted.is_stopped(at));
         Err(error(ErrorKind::Halted { is_whole_topic }, message).about(name))

@@ -93,7 +93,11 @@ impl Components {
         let statuses = PartitionStatuses { router: router.clone(), operators: operators.clone() };
         let origin = Origin { config: config.clone(), certificates: certificates.clone() };
         let readiness = Arc::new(Readiness::new(router.clone(), capacity.clone(), origin, stopping.clone()));
+        let backups = resources.archive.clone();
+        let backups =
+            backups.map(|node| Arc::new(Backups::new(statuses.clone(), health.clone(), config.cluster.clone(), node)));
         let reports = Arc::new(Reports {
+            backups: backups.clone(),
             router: router.clone(),
             health: health.clone(),
             capacity: capacity.clone(),
@@ -109,9 +113,6 @@ impl Components {
         let led_size =
             move |group| replicas.upgrade().and_then(|replicas| replicas.get(group)?.led_size()).unwrap_or(0);
         let quotas = Arc::new(Quotas::new(node, metadata.clone(), Box::new(led_size)));
-        let backups = resources.archive.clone();
-        let backups =
-            backups.map(|node| Arc::new(Backups::new(statuses.clone(), health.clone(), config.cluster.clone(), node)));
         let api = Arc::new(Api::new(Dependencies {
             backups: backups.clone(),
             quotas: quotas.clone(),

@@ -152,6 +152,7 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
         }
     }
     also_deleted.retain(|contents| !kept.contains(contents));
+    let undo = if warnings.is_empty() { undo } else { undo.without_last_backup() };
     warnings.iter().for_each(|warning| eprintln!("arqon: warning: {warning}"));
     if args.json {
         let mut document = document(&topic, &also_deleted, &kept, &undo);

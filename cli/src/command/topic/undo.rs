@@ -39,12 +39,25 @@ impl Undo {
             return Self::Unknown("the node did not answer in time".to_owned());
         };
         match answer.map(tonic::Response::into_inner) {
-            Ok(backup) if backup.backup_number > 0 => Self::Possible { backup, also_replaced, backs_up_first },
+            Ok(backup) if backup.backup_number > 0 || (backs_up_first && backup.until_ms > 0) => {
+                Self::Possible { backup, also_replaced, backs_up_first }
+            }
             Ok(backup) => Self::Impossible(backup.problem),
             Err(status) if status.code() == Code::Unimplemented => {
                 Self::Impossible("the node's version cannot restore a topic".to_owned())
             }
             Err(status) => Self::Unknown(Failure::from(status).to_string()),
+        }
+    }
+
+    /// Adjusts the answer after the deletion has failed to take its backup.
+    pub(super) fn without_last_backup(self) -> Self {
+        match self {
+            Self::Possible { backup, .. } if backup.backup_number == 0 => Self::Unknown(backup.problem),
+            Self::Possible { backup, also_replaced, .. } => {
+                Self::Possible { backup, also_replaced, backs_up_first: false }
+            }
+            other => other,
         }
     }
 

@@ -10,7 +10,10 @@ use super::{
     Reports,
     shortfall::{lost_quorums, under_replication},
 };
-use crate::routing::halted::halted_partitions;
+use crate::{
+    backup::BackupStatus,
+    routing::{Router, halted::halted_partitions},
+};
 
 /// The kind of a line that only informs.
 const REPAIRED: &str = "repaired";
@@ -24,7 +27,7 @@ fn with_step(lines: impl IntoIterator<Item = impl std::fmt::Display>, step: &str
 
 impl Reports {
     /// This node's problems. Every kind is listed, with one line for each occurrence.
-    pub fn problems(&self) -> [(&'static str, Vec<String>); 15] {
+    pub fn problems(&self) -> [(&'static str, Vec<String>); 16] {
         let Self { router, health, capacity, readiness, .. } = self;
         let metadata = &router.metadata;
         let state = &metadata.published().state;
@@ -41,6 +44,7 @@ impl Reports {
             relayed.map(|(node, relay)| format!("no direct link to node {node}, so its traffic {}", through(relay)));
         let (damaged, repaired) = router.replicas.damage();
         let failed = router.replicas.problems();
+        let archive = self.backups.iter().flat_map(|it| archive_problems(router, it.status().unwrap_or_default()));
         [
             ("replica", with_step(failed, "unless the cluster replaces it, fix the cause and restart this node")),
             ("damage", with_step(damaged, "keep the other nodes up, so that it can be repaired from them")),
@@ -61,9 +65,25 @@ impl Reports {
                     .chain(under_replication(state).filter(|_| metadata.group().is_ready()))
                     .collect(),
             ),
+            ("archive", with_step(archive, "see `arqon archive status`")),
             ("link", relayed.map(|line| format!("{line} check the network")).collect()),
         ]
     }
+}
+
+/// What fails on this node of the backups, uploads and checks.
+pub fn archive_problems(router: &Router, status: BackupStatus) -> Vec<String> {
+    let open = router.replicas.open();
+    let problems = [
+        status.backup_problem,
+        status.key_problem,
+        status.upkeep_problem,
+        status.restore_problem,
+        status.check.problem,
+        open.iter().find_map(|partition| partition.upload_problem()),
+        open.iter().find_map(|partition| partition.confirmation_problem()),
+    ];
+    problems.into_iter().flatten().collect()
 }
 
 /// The words of a link problem that name the relay. Nodes up to 0.5.0 report their links only in this way.
@@ -81,7 +101,7 @@ pub fn cluster_problems(status: &wire::ClusterStatusResponse, reports: &[(NodeId
         add(0, "quorum", "the metadata has no leader with a quorum; start the nodes that are down".to_owned());
     }
     if let count @ 1.. = status.leaderless_count {
-        add(0, "quorum", format!("{count} partitions have no leader with a quorum; fix the problems of their nodes"));
+        add(0, "quorum", format!("partitions without a leader and quorum: {count}; fix the problems of their nodes"));
     }
     status.zone_risks.iter().for_each(|risk| add(0, "zone", risk.clone()));
     for node in &status.nodes {

@@ -28,6 +28,10 @@ use crate::routing::Router;
 
 /// Timeout for another node's status report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::backup::Backups;
+
+/// A replica that lacks an older entry is lagging.
+const LAG_MS_MAX: u64 = 2_000;
 
 /// Builds this node's report and collects those of the others.
 pub struct Reports {
@@ -37,6 +41,7 @@ pub struct Reports {
     pub readiness: Arc<Readiness>,
     pub membership: Arc<Membership>,
     pub trust: Arc<Trust>,
+    pub backups: Option<Arc<Backups>>,
     /// Version of the binary that runs the node.
     pub program: String,
     pub settings: wire::NodeSettings,
@@ -118,6 +123,7 @@ impl Reports {
             let is_in_sync = |node: NodeId, replica: u64| {
                 can_vote(&self.router, node, group)
                     && group.is_caught_up(node)
+                    && group.has_entries_before(node, self.health.clock.now_ms().saturating_sub(LAG_MS_MAX))
                     && is_sole_voter_on(group, node, replica)
             };
             wanted.retain(|node, replica| *node != self.router.node.0 && !is_in_sync(NodeId(*node), *replica));

@@ -34,6 +34,9 @@ pub struct HeldTime {
     pub is_known: bool,
     #[prost(message, optional, tag = "3")]
     pub doubt: Option<Doubt>,
+    /// How far it leapt ahead when it last followed a clock that it had doubted.
+    #[prost(uint64, tag = "4")]
+    pub leap_ms: u64,
 }
 
 /// A disagreement between the wall clock and the held time.
@@ -58,7 +61,7 @@ impl HeldTime {
     /// The held time of a node that starts at `wall_ms`.
     #[must_use]
     pub fn at_startup(saved: Option<Self>, wall_ms: u64) -> Self {
-        let Some(saved) = saved else { return Self { time_ms: wall_ms, is_known: false, doubt: None } };
+        let Some(saved) = saved else { return Self { time_ms: wall_ms, is_known: false, ..Self::default() } };
         let ahead_ms = saved.behind(wall_ms);
         let is_gap = ahead_ms.saturating_abs() > GAP_MS_MAX;
         let doubt = match saved.doubt {
@@ -84,13 +87,17 @@ impl HeldTime {
     pub fn observe(&mut self, wall_ms: u64, others: &[Self], is_verified: bool) {
         let others = others.iter().filter(|other| other.is_known);
         if !self.is_known {
-            let first = Self { time_ms: wall_ms, is_known: is_verified, doubt: None };
+            let first = Self { time_ms: wall_ms, is_known: is_verified, ..Self::default() };
             *self = others.clone().min_by_key(|other| other.time_ms).copied().unwrap_or(first);
         }
         let ahead_ms = self.behind(wall_ms);
         let ahead_ms_max = if self.doubt.is_some_and(|doubt| doubt.is_gap) { GAP_MS_MAX } else { ERROR_MS_MAX };
         let is_confirmed = others.clone().any(|other| agree(other.behind(wall_ms), 0));
-        if is_confirmed || (-ERROR_MS_MAX..=ahead_ms_max).contains(&ahead_ms) {
+        // The leap was a mistake, and the clock is corrected. It may have included a short downtime.
+        let returned_ms = ahead_ms.saturating_add_unsigned(self.leap_ms);
+        let is_taken_back = self.leap_ms > 0
+            && (-ERROR_MS_MAX..=GAP_MS_MAX.min(self.leap_ms as i64 / 100).max(ERROR_MS_MAX)).contains(&returned_ms);
+        if is_confirmed || is_taken_back || (-ERROR_MS_MAX..=ahead_ms_max).contains(&ahead_ms) {
             return self.follow(wall_ms);
         }
         let mut doubt = self.doubt.unwrap_or_default();
@@ -107,6 +114,9 @@ impl HeldTime {
 
     /// Ends the doubt.
     pub fn follow(&mut self, wall_ms: u64) {
+        if !agree(self.behind(wall_ms), 0) {
+            self.leap_ms = wall_ms.saturating_sub(self.time_ms);
+        }
         self.time_ms = wall_ms;
         self.doubt = None;
     }
@@ -125,7 +135,7 @@ mod tests {
     const HOUR: u64 = 60 * MINUTE;
     const MONTH: u64 = 720 * HOUR;
     const START: u64 = 100 * MONTH;
-    const RUNNING: HeldTime = HeldTime { time_ms: START, is_known: true, doubt: None };
+    const RUNNING: HeldTime = HeldTime { time_ms: START, is_known: true, doubt: None, leap_ms: 0 };
 
     /// Runs a lone node from `wall_ms` on, and returns the minutes until its held time follows.
     fn minutes_held(mut held: HeldTime, wall_ms: u64) -> u64 {
@@ -168,6 +178,14 @@ mod tests {
     }
 
     #[test]
+    fn a_correction_after_a_mistaken_acceptance_is_followed_at_once() {
+        let mut accepted = restarted(RUNNING, START + MONTH);
+        accepted.follow(START + MONTH);
+        assert_eq!(minutes_held(accepted.after(HOUR), START + HOUR + MINUTE), 0);
+        assert_eq!(minutes_held(accepted.after(HOUR), START + MONTH / 2), 10);
+    }
+
+    #[test]
     fn a_restart_neither_ends_a_hold_nor_begins_it_again() {
         let mut jumped = RUNNING;
         jumped.observe(START + 30 * MINUTE, &[], true);
@@ -192,7 +210,7 @@ mod tests {
         returned.observe(wall_ms, &[returned, HeldTime::at_startup(None, wall_ms)], true);
         assert_eq!(returned.time_ms, START, "neither a node in doubt nor a new one is evidence");
         returned.observe(wall_ms, &[RUNNING.after(MONTH)], true);
-        assert_eq!(returned, RUNNING.after(MONTH));
+        assert_eq!((returned.time_ms, returned.doubt), (wall_ms, None));
     }
 
     #[test]
