@@ -57,6 +57,8 @@ const DIAGNOSIS_DELAY: Duration = Duration::from_secs(3);
 const REPORT_TTL: Duration = Duration::from_secs(5);
 
 const CATCHING_UP: &str = "the node is catching up with the metadata";
+/// Part of the reason of a node that has restarted and still receives what it missed.
+pub(super) const BEHIND_LEADER: &str = "entries behind its leader's position at startup";
 
 /// Checks whether this node should serve clients.
 pub struct Readiness {
@@ -280,8 +282,7 @@ impl Readiness {
         goals.insert(group.id(), goal);
         let applied = group.readable().borrow().index.map_or(0, |index| index.0);
         let behind = goal.0.saturating_sub(applied);
-        (behind > 0)
-            .then(|| format!("{} is catching up: {behind} entries behind its leader's position at startup", name()))
+        (behind > 0).then(|| format!("{} is catching up: {behind} {BEHIND_LEADER}", name()))
     }
 
     fn lost_groups(&self, state: &MetadataState) -> Vec<GroupId> {

@@ -24,12 +24,10 @@ use super::{
     Health, Membership, Readiness, Trust,
     ready::{can_vote, is_sole_voter_on},
 };
-use crate::routing::Router;
+use crate::{backup::Backups, routing::Router};
 
 /// Timeout for another node's status report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-use crate::backup::Backups;
-
 /// A replica that lacks an older entry is lagging.
 const LAG_MS_MAX: u64 = 2_000;
 

@@ -7,7 +7,7 @@ use arqon_raft::DIVERGED;
 use arqon_spine_core::peer::status::Report;
 use arqon_spine_metadata::replica_on;
 
-use super::{Reports, problems::through};
+use super::{Reports, problems::through, ready::BEHIND_LEADER};
 
 /// A one-line reason why this node must not be stopped now: partitions would lose their quorum of caught-up
 /// replicas, other nodes would lose their link, or the node would not return. Partitions with one or two replicas always
@@ -89,12 +89,14 @@ impl View<'_> {
         let lagging = self.all().flat_map(|report| &report.lagging).filter(|lagging| lagging.group == group);
         let lagging = Vec::from_iter(lagging.flat_map(|lagging| &lagging.nodes));
         let is_full = |node: &u64| group != GroupId::METADATA.0 && self.report(*node).is_some_and(|it| it.is_disk_low);
+        let is_working =
+            |report: &Report| !report.stopped.contains(&group) && !report.not_ready.contains(BEHIND_LEADER);
         let is_needed_by = |voters: &[u64]| {
             // If the group already rejects records, a restart may be what gives it space.
             let needs_space = voters.iter().filter(|node| !is_full(node)).count() > voters.len() / 2;
             let is_left = |node: &&u64| {
                 **node != self.node
-                    && self.report(**node).is_some_and(|report| !report.stopped.contains(&group))
+                    && self.report(**node).is_some_and(is_working)
                     && !lagging.contains(node)
                     && !(needs_space && is_full(node))
             };
@@ -154,10 +156,11 @@ mod tests {
 
     #[test]
     fn only_replicas_without_a_fault_count() {
-        let faults: [fn(&mut Vec<(NodeId, Report)>); 5] = [
+        let faults: [fn(&mut Vec<(NodeId, Report)>); 6] = [
             |reports| drop(reports.remove(2)),
             |reports| reports[2].1.stopped.push(7),
             |reports| reports[2].1.is_disk_low = true,
+            |reports| reports[2].1.not_ready = format!("t/0 is catching up: 9 {BEHIND_LEADER}"),
             |reports| reports[1].1.lagging.push(Lagging { group: 7, nodes: vec![3] }),
             |reports| reports[1].1.changing_voters.push(Lagging { group: 7, nodes: vec![1, 2, 9] }),
         ];
