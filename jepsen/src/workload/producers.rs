@@ -190,6 +190,7 @@ impl Producer {
             true => Duration::from_millis(self.random.random_range(1..=EARLY_RETRY_MS_MAX)),
             false => Duration::from_secs(3),
         };
+        let mut ambiguous = None;
         loop {
             let left = deadline - Instant::now();
             let error = match self.submit(server, batch, time_limit.min(left)).await {
@@ -197,8 +198,10 @@ impl Producer {
                 Err(error) => error,
             };
             if kind_of(&error) == Kind::Fail || !is_ambiguous(&error) || Instant::now() >= deadline {
-                return Err(error);
+                // The refusal of a later attempt says nothing about an earlier one.
+                return Err(ambiguous.unwrap_or(error));
             }
+            ambiguous = Some(error);
             // Retry on the other connection while the first attempt may still be in flight.
             server = 1 - server;
             time_limit = Duration::from_secs(3);
