@@ -98,6 +98,7 @@ features! {
     19  HeldTime           "Job ids, producers, schedules and provider keys survive a wrong clock."
     19  OpenRevocations    "Revocations that last until a full list needs their slot."
     19  PartitionRecovery  "Recovery of one partition from its surviving replica."
+    19  UndoneSettings     "The undo of an app's version takes back its limits and schedules."
 }
 
 /// The constants that releases up to 0.4.0 exported.

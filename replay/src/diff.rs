@@ -9,6 +9,7 @@ use arqon_proto::wire::{OperatorStatus, ReplayPhase};
 use arqon_sdk::Client;
 
 use super::inputs::{ExpiredInputs, Inputs};
+use super::live::{LiveVersions, require_results};
 use super::original::{OriginalResults, OriginalsInfo};
 use super::pipeline::{Findings, PipelineComparison, Plan};
 use super::results::{Replayed, Side, add_replayed};
@@ -70,7 +71,7 @@ pub struct Diff {
     pub(super) operators: Vec<OperatorStatus>,
     /// The version that ran the baseline.
     pub(super) baseline: Option<String>,
-    pub(super) pipeline: Option<Box<Findings>>,
+    pub(crate) pipeline: Option<Box<Findings>>,
     pub(super) jobs: Jobs,
 }
 
@@ -94,6 +95,17 @@ impl Diff {
             let name = &self.replay.spec.name;
             format!("{count} successful jobs of the replay {name} ran {topic} on the new version, but --min-jobs is {required}")
         })
+    }
+
+    /// Adds their references and inputs to the jobs that reports show.
+    pub(crate) async fn add_inputs(&mut self, client: &Client) -> Result<(), Error> {
+        let mut shown: Vec<_> = self.summary.shown_jobs().collect();
+        shown.sort_by_key(|shown| shown.job);
+        let mut inputs = Inputs::new(client, &self.replay.spec.source, self.pipeline.as_deref());
+        for job in shown {
+            inputs.fill(job).await?;
+        }
+        Ok(())
     }
 
     /// Calls `visit` with each compared job, its input and its largest difference, by partition and offset.
@@ -127,25 +139,18 @@ pub async fn diff(
     options: DiffOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
-    let mut diff = compare(client, control, name, options, false, &[], progress).await?;
-    let mut shown: Vec<_> = diff.summary.shown_jobs().collect();
-    shown.sort_by_key(|shown| shown.job);
-    let mut inputs = Inputs::new(client, &diff.replay.spec.source, diff.pipeline.as_deref());
-    for job in shown {
-        inputs.fill(job).await?;
-    }
+    let mut diff = compare(client, control, name, options, false, progress).await?;
+    diff.add_inputs(client).await?;
     Ok(diff)
 }
 
-/// As [`diff`]. For a promotion, the original results must be unambiguous and come from another version. Results of the
-/// `rolled_back` versions are no reference.
+/// As [`diff`]. For a promotion, the original results must be unambiguous and come from another version.
 pub(super) async fn compare(
     client: &Client,
     control: &mut Control,
     name: &str,
     options: DiffOptions,
     is_for_promotion: bool,
-    rolled_back: &[String],
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
     let mut comparison = Comparison::new(options.parse_rules()?).map_err(Error::failed)?;
@@ -154,8 +159,9 @@ pub(super) async fn compare(
     }
     let replay = Replay::describe(control, name).await?;
     let operators = list_operators(control).await?;
+    let live = &LiveVersions::list(control).await?;
     if let Some(plan) = Plan::of(&replay)? {
-        let pipeline = PipelineComparison { client, replay, options, operators, is_for_promotion, rolled_back };
+        let pipeline = PipelineComparison { client, replay, options, operators, is_for_promotion, live };
         let compared = Box::pin(pipeline.run(plan, comparison)).await?;
         compared.about.warnings.iter().for_each(|warning| progress(Progress::Warning(warning.clone())));
         return Ok(compared);
@@ -187,7 +193,7 @@ pub(super) async fn compare(
     }
     let baseline_version = baseline.map(|baseline| baseline.spec.version.clone());
     let originals_info = originals
-        .add(&producers, &replayed, baseline_version.as_deref(), is_for_promotion, rolled_back, &mut comparison)
+        .add(&producers, &replayed, baseline_version.as_deref(), is_for_promotion, live, &mut comparison)
         .await?;
     // Only the Spine knows which jobs a filter, sample or limit selected, but it reports how many.
     if !replay.selects_all_jobs() && replay.state.phase() == ReplayPhase::Done {
@@ -203,6 +209,7 @@ pub(super) async fn compare(
     if let Some((scoring, pairs)) = options.score.as_ref().zip(pairs) {
         summary.set_score(scoring.run(Inputs::new(client, &replay.spec.source, None), pairs).await?);
     }
+    require_results(&mut summary, originals_info.not_live_count);
     let incomplete = incomplete(&replay);
     for (kind, reason) in [(ReasonKind::Incomplete, &incomplete), (ReasonKind::Skipped, &skipped.reason)] {
         // These name the cause and the remedy, which the comparison does not know.
@@ -268,7 +275,7 @@ fn caveats(
     originals_info: &OriginalsInfo,
     replayed: &Replayed,
 ) -> Vec<String> {
-    let OriginalsInfo { skipped_count, baseline_mismatch_count, own_count, rolled_back_count, .. } = originals_info;
+    let OriginalsInfo { skipped_count, baseline_mismatch_count, own_count, not_live_count, .. } = originals_info;
     let operator = replay.operator();
     let ids = Vec::from_iter(replayed.operators.iter().take(ID_COUNT_MAX));
     let baseline_operator = baseline.map(Replay::operator).unwrap_or_default();
@@ -283,7 +290,10 @@ fn caveats(
             ids.len() > 1,
             format!("{operator} matches several operators, such as {ids:?}; select one with --operator ID@VERSION"),
         ),
-        (*rolled_back_count > 0, format!("{rolled_back_count} jobs that a rolled-back version ran were not compared")),
+        (
+            *not_live_count > 0,
+            format!("{not_live_count} jobs that a retired or rolled-back version ran were not compared"),
+        ),
         (*skipped_count > 0, format!("{skipped_count} cancelled or expired jobs were not compared")),
         (
             *baseline_mismatch_count > 0,

@@ -22,6 +22,13 @@ pub struct Blocked {
     pub accepted_by: Option<String>,
 }
 
+impl std::fmt::Display for Blocked {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.reason)?;
+        self.accepted_by.iter().try_for_each(|condition| write!(formatter, ". To accept this, use --if '{condition}'"))
+    }
+}
+
 impl From<String> for Blocked {
     fn from(reason: String) -> Self {
         Self { reason, accepted_by: None }
@@ -34,10 +41,7 @@ impl From<String> for Blocked {
 /// # Errors
 /// The condition is not a valid expression.
 pub fn promotion_blocker(diff: &Diff, options: &PromoteOptions) -> Result<Option<String>, Error> {
-    Ok(check(diff, options)?.map(|Blocked { reason, accepted_by }| match accepted_by {
-        Some(condition) => format!("{reason}. To accept this, use --if '{condition}'"),
-        None => reason,
-    }))
+    Ok(check(diff, options)?.map(|blocked| blocked.to_string()))
 }
 
 /// What a promotion would decide about the replay of `diff`. Compares it again if a promotion would use other original
@@ -54,13 +58,14 @@ pub async fn preview_promotion(
     if !diff.replay.has_ended() || (diff.originals_info.own_count == 0 && diff.groups.len() <= 1) {
         return check(diff, options);
     }
-    match compare(client, control, &diff.replay.spec.name, options.diff.clone(), true, &[], &|_| {}).await {
+    match compare(client, control, &diff.replay.spec.name, options.diff.clone(), true, &|_| {}).await {
         Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument) => Ok(Some(error.to_string().into())),
         compared => check(&compared?, options),
     }
 }
 
-fn check(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Result<Option<Blocked>, Error> {
+pub(crate) fn check(diff: &Diff, options: &PromoteOptions) -> Result<Option<Blocked>, Error> {
+    let Diff { replay, summary, .. } = diff;
     if !replay.has_ended() {
         return Ok(Some("its replay is not done".to_owned().into()));
     }
@@ -69,6 +74,11 @@ fn check(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Resul
     }
     let is_cancelled = replay.state.phase() == ReplayPhase::Cancelled;
     let gate = Gate { condition: options.condition.as_deref(), min_jobs: options.min_jobs, is_cancelled };
+    let left_out = diff.originals_info.not_live_count;
+    if let Some(lack) = gate.lack_of_jobs(summary).filter(|_| left_out > 0) {
+        let cause = format!("the live version has too few results, and other versions ran {left_out} of the jobs");
+        return Ok(Some(format!("{lack}: {cause}; {}", crate::live::REMEDY).into()));
+    }
     gate.check(summary)
 }
 
@@ -98,7 +108,8 @@ impl Gate<'_> {
             if !is_true(condition, &figures)? {
                 let named = figures.iter().filter(|(name, _)| condition.contains(*name));
                 let shown: Vec<_> = named.map(|(name, figure)| format!("{name} is {figure}")).collect();
-                return Ok(Some(format!("the condition {condition} is false: {}", shown.join(", ")).into()));
+                let reason = format!("the condition {condition} is false: {}", shown.join(", "));
+                return Ok(Some(reason.trim_end_matches(": ").to_owned().into()));
             }
         }
         let mut remaining = summary.verdict.clone();
@@ -145,7 +156,7 @@ impl Gate<'_> {
     /// Whether the condition, which is true, accepts the reasons of this kind.
     fn accepts(&self, kind: ReasonKind, summary: &Summary) -> bool {
         // A condition replaces "no result may differ", unless it is there to limit something else.
-        let others = ["undecided", "skipped", "unreadable", "unjudged", "failed_groups", "new_errors"];
+        let others = ["undecided", "skipped", "unreadable", "unjudged", "failed_groups", "new_errors", "changed_calls"];
         let has_other_purpose = others.iter().chain(&RUN_TIME_FIGURES).any(|figure| self.mentions(figure));
         match kind {
             ReasonKind::Incomplete => self.is_cancelled,
@@ -179,7 +190,7 @@ impl Gate<'_> {
         self.mentions(figure)
             || match figure {
                 "newly_fixed" => true,
-                "undecided" => self.limits("changed"),
+                "undecided" | "changed_calls" => self.limits("changed"),
                 "changed" | "newly_failing" | "missing" | "only_new_failing" => self.mentions("equal_rate"),
                 _ => false,
             }
@@ -206,6 +217,7 @@ fn figures_of(kind: ReasonKind, Summary { verdict, counts, .. }: &Summary) -> Op
         ReasonKind::OnlyNewFailing => vec!["only_new_failing"],
         ReasonKind::NewlyFixed => vec!["newly_fixed"],
         ReasonKind::Changed => vec!["changed"],
+        ReasonKind::ChangedCalls => vec!["changed_calls"],
         ReasonKind::TestFailed => of_paths(PathStatus::Fail, "changed"),
         ReasonKind::TooFewJobs => of_paths(PathStatus::Inconclusive, "undecided"),
         ReasonKind::Unjudgeable | ReasonKind::TooManyPaths => vec!["undecided"],
@@ -216,6 +228,7 @@ fn figures_of(kind: ReasonKind, Summary { verdict, counts, .. }: &Summary) -> Op
         ReasonKind::Subgroup => vec!["failed_groups"],
         ReasonKind::NewError => vec!["new_errors"],
         ReasonKind::NothingCompared
+        | ReasonKind::Reordered
         | ReasonKind::Incomplete
         | ReasonKind::ScoreWorse
         | ReasonKind::ScoreUncertain

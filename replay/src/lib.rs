@@ -1,13 +1,13 @@
 //! Starts a replay, compares its results with the original results, and promotes the replayed version.
 //!
 //! ```text
-//!   diff      results.rs reads the replay's results, original.rs the original ones; arqon-compare compares them;
-//!             inputs.rs reads the jobs that a report shows
+//!   diff      results.rs reads the replay's results, original.rs the original ones; calls.rs their calls;
+//!             live.rs says which count; arqon-compare compares them; inputs.rs reads the jobs that a report shows
 //!   promote   diff, then gate.rs checks the verdict and retire.rs the old versions; manifest.rs records the outcome;
 //!             canary.rs gives the version a share of the live jobs first
 //!   pipeline  replays a job with all its steps
 //!   eval      saves jobs as an evaluation set, and replays a set on another bus
-//!   app       replays, promotes and undoes a version on all queues of an app
+//!   app       replays, releases and undoes a version on all queues of an app
 //!   lifecycle load-tests operator versions, changes their stage, and compares their figures with their SLO
 //! ```
 //!
@@ -17,6 +17,7 @@
 //! old version are *noise*, which the new version's differences are tested against.
 
 pub mod app;
+mod calls;
 mod canary;
 mod contents;
 mod description;
@@ -25,6 +26,7 @@ pub mod eval;
 mod gate;
 mod inputs;
 pub mod lifecycle;
+mod live;
 mod manifest;
 mod operator;
 mod original;
@@ -32,6 +34,7 @@ pub mod pipeline;
 mod promote;
 mod results;
 mod retire;
+mod safety;
 mod score;
 mod skipped;
 mod start;

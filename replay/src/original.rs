@@ -9,6 +9,7 @@ use arqon_proto::wire::{self, Cause};
 use arqon_sdk::{Client, Event, From, Outcome};
 
 use super::Replay;
+use super::live::LiveVersions;
 use super::results::{Replayed, for_each_result, insert_name};
 
 /// The groups and operators whose results count as the original ones. If a job has several results, the first counts.
@@ -26,8 +27,8 @@ pub(super) struct OriginalsInfo {
     pub producers: BTreeSet<(String, String)>,
     /// Jobs whose original result was produced by the replayed version itself.
     pub own_count: usize,
-    /// Jobs that were left out, because a rolled-back version produced their original result.
-    pub rolled_back_count: usize,
+    /// Jobs that were left out, because the version that produced their original result is not the live one.
+    pub not_live_count: usize,
     /// Jobs that were cancelled or expired, and therefore not replayed.
     pub skipped_count: usize,
     /// Baseline jobs whose original result was produced by a version other than the baseline's.
@@ -91,15 +92,15 @@ impl<'a> OriginalResults<'a> {
     }
 
     /// Adds to `comparison` the original results of the jobs that were replayed, or should have been. With `skips_own`,
-    /// jobs whose original result came from the replayed version itself are left out. So are those of the
-    /// `rolled_back` versions.
+    /// jobs whose original result came from the replayed version itself are left out. So are those of versions
+    /// that are not `live`.
     pub(super) async fn add(
         &self,
         producers: &Producers,
         replayed: &Replayed,
         baseline_version: Option<&str>,
         skips_own: bool,
-        rolled_back: &[String],
+        live: &LiveVersions,
         comparison: &mut Comparison,
     ) -> Result<OriginalsInfo, Error> {
         let counts =
@@ -117,7 +118,9 @@ impl<'a> OriginalResults<'a> {
             if is_own(cause) && skips_own {
                 return Ok(comparison.forget(job) && own.insert(job));
             }
-            if rolled_back.contains(&cause.operator_version) {
+            let spec = &self.replay.spec;
+            let producer = (&*cause.operator_id, &*cause.operator_version);
+            if !live.is_reference(&spec.source, (&spec.operator_type, &spec.version), producer) {
                 return Ok(comparison.forget(job) && left_out.insert(job));
             }
             if own.contains(&job) || left_out.contains(&job) {
@@ -177,7 +180,7 @@ impl<'a> OriginalResults<'a> {
         Ok(OriginalsInfo {
             producers: producer_versions,
             own_count: own.len(),
-            rolled_back_count: left_out.len(),
+            not_live_count: left_out.len(),
             skipped_count: skipped.len(),
             baseline_mismatch_count,
         })

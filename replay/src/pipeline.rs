@@ -12,6 +12,7 @@
 //! *driver* is the client that runs the cases.
 
 mod call;
+mod calls;
 mod case;
 mod compare;
 mod drive;
@@ -29,12 +30,15 @@ mod trial;
 mod walk;
 
 pub use case::{Case, Cases, Step, Trace, Via, is_same};
+pub(crate) use case::{application_headers, without_artifact_positions};
 pub(super) use compare::{Findings, PipelineComparison};
 pub use drive::drive;
 pub use edges::Edges;
 pub use finals::{FinalResult, Finals};
 pub use history::history;
 pub use options::PipelineOptions;
+pub(crate) use outcomes::json_text;
+pub(crate) use plan::NOT_REPLAY_SAFE;
 pub use plan::{Action, Edge, Plan, PlanOptions, Queue, Selection, Shape};
 pub use start::start;
 pub use walk::MEMBERS_UNREAD_HEADER;

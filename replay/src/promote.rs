@@ -12,7 +12,7 @@ use arqon_sdk::Client;
 
 use super::canary::{self, CanaryOptions, last_canary};
 use super::diff::compare;
-use super::gate::promotion_blocker;
+use super::gate::{self, Blocked};
 use super::retire::{Retirement, unmet_needs};
 use super::{Diff, DiffOptions, Manifest, Replay, list_operators};
 use crate::lifecycle::list_versions;
@@ -91,7 +91,8 @@ pub async fn promote(
     if replay.spec.is_pipeline() {
         return Err(blocked(PIPELINE_REFUSAL.to_owned()));
     }
-    let compared = check_replay(client, control, name, &options, &[], progress).await?.map_err(blocked)?;
+    let (compared, blocker) = check_replay(client, control, name, &options, progress).await?;
+    blocker.map_or(Ok(()), |reason| Err(blocked(reason.to_string())))?;
     compared.lack_of_evidence(&target.topic, options.min_jobs).map_or(Ok(()), |reason| Err(blocked(reason)))?;
     let earlier = list_promotions(control, &replay.spec.source).await?.promotions;
     let mut promotion = wire::Promotion { retires: options.retire, ..promotion_for(&replay) };
@@ -132,21 +133,21 @@ pub async fn promote(
     Ok(Promoted { promotion, is_new, canary, rule_warnings: compared.summary.rule_warnings })
 }
 
-/// Compares the replay `name`. The inner error says why that comparison, or a missing approval, blocks a promotion.
+/// Compares the replay `name`, and returns why that comparison, or a missing approval, blocks a promotion.
 pub(crate) async fn check_replay(
     client: &Client,
     control: &mut Control,
     name: &str,
     options: &PromoteOptions,
-    rolled_back: &[String],
     progress: ProgressFn<'_>,
-) -> Result<Result<Diff, String>, Error> {
-    let compared = compare(client, control, name, options.diff.clone(), true, rolled_back, progress).await?;
+) -> Result<(Diff, Option<Blocked>), Error> {
+    let compared = compare(client, control, name, options.diff.clone(), true, progress).await?;
     compared.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
-    if let Some(reason) = missing_approval(control, &compared.replay).await {
-        return Ok(Err(reason));
-    }
-    Ok(promotion_blocker(&compared, options)?.map_or(Ok(compared), Err))
+    let blocker = match missing_approval(control, &compared.replay).await {
+        Some(reason) => Some(reason.into()),
+        None => gate::check(&compared, options)?,
+    };
+    Ok((compared, blocker))
 }
 
 /// The last promoted version, and those that produced original results and are not retired yet.

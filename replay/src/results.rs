@@ -9,8 +9,8 @@ use arqon_proto::{ARTIFACTS_HEADER, ArtifactName};
 use arqon_sdk::{Client, ConsumerOptions, Event, From};
 use bytes::Bytes;
 
-use super::Replay;
 use super::contents::load;
+use super::{Replay, calls};
 
 /// Headers of a result that is a raw array, as the Python SDK sets them.
 pub(super) const DTYPE_HEADER: &str = "arqonbus-dtype";
@@ -118,7 +118,11 @@ pub(super) async fn for_each_result(
     let mut consumer = client.consumer(topic, options).await?.with_payload_references();
     while let Some(event) = consumer.next().await? {
         let Some(cause) = event.cause.as_deref() else { continue };
-        let outcome = if is_compared(cause) { load(client, &event).await? } else { Some(Outcome::default()) };
+        let mut outcome = Some(Outcome::default());
+        if is_compared(cause) {
+            let calls = calls::of_result(client, &event).await?;
+            outcome = load(client, &event).await?.map(|loaded| Outcome { calls, ..loaded });
+        }
         if !visit(&event, cause, outcome.as_ref()).map_err(Error::failed)? {
             return Ok(());
         }

@@ -29,7 +29,7 @@ const TIMEOUT_COUNT_MAX: u32 = 3;
 
 /// Computes the score of one result, without knowing which version produced it.
 pub trait Scorer: Debug + Send + Sync {
-    /// `sample` has the fields `id`, `input`, `result`, `artifacts` and `expected`.
+    /// `sample` has the fields `id`, `input`, `result`, `artifacts`, `calls` and `expected`.
     fn score<'a>(&'a self, sample: &'a Value) -> BoxFuture<'a, Result<f64, ScorerError>>;
 }
 
@@ -73,7 +73,7 @@ impl Scoring {
     /// # Errors
     /// As [`Self::new`].
     pub fn for_set(
-        settings: ScoreSettings,
+        mut settings: ScoreSettings,
         scorer: Option<Arc<dyn Scorer>>,
         expected: Option<&Path>,
     ) -> Result<Self, Error> {
@@ -81,6 +81,7 @@ impl Scoring {
             return Err(Error::invalid_argument(format!("--not-worse-by is {margin}, expected a number from 0")));
         }
         let uses_expected = scorer.is_none().then(|| ExpressionScorer::compile(&settings.scorer, false).is_err());
+        settings.covers_calls |= scorer.is_none() && ExpressionScorer::uses_calls(&settings.scorer);
         let scorer = match scorer {
             Some(scorer) => scorer,
             None => Arc::new(ExpressionScorer::compile(&settings.scorer, true)?),
@@ -114,7 +115,15 @@ impl Scoring {
         let needs_expected = self.expected.is_some() || self.uses_expected.unwrap_or(is_labelled);
         let mut timeout_count = 0;
         for pair in pairs {
-            let (job, results) = pair.map_err(Error::failed)?;
+            let (job, mut results) = pair.map_err(Error::failed)?;
+            if results[1].calls.is_result_assumed {
+                if !self.settings.covers_calls {
+                    all.add_assumed();
+                    continue;
+                }
+                // A scorer that needs the result fails, which leaves the job unjudged.
+                results = results.map(|it| Outcome { payload: "null".into(), calls: it.calls, ..Outcome::default() });
+            }
             let Some(found) = inputs.load(job).await?.filter(|found| found.event.payload_reference().is_none()) else {
                 all.add_unjudged(job, "retention has removed its input");
                 continue;
@@ -199,6 +208,9 @@ impl Scoring {
             *timeout_count += u32::from(error == ScorerError::TimedOut);
             format!("{side} result: {error}")
         };
+        // A target that only one version calls has an empty list in the other.
+        let targets = [old, new].into_iter().flat_map(|result| &result.calls.made);
+        sample["calls"] = Value::from_iter(targets.map(|call| (call.target.clone(), json!([]))));
         let first = self.score(&mut sample, old).await.map_err(|error| failed("old", error))?;
         if old == new {
             return Ok([first; 2]);
@@ -209,6 +221,10 @@ impl Scoring {
     async fn score(&self, sample: &mut Value, result: &Outcome) -> Result<f64, ScorerError> {
         sample["result"] = result.to_json().map_err(ScorerError::Failed)?;
         sample["artifacts"] = result.contents.iter().map(|content| content.to_json().unwrap_or_default()).collect();
+        for (target, calls) in sample["calls"].as_object_mut().into_iter().flatten() {
+            let own = result.calls.made.iter().filter(|call| call.target == *target);
+            *calls = own.map(|call| call.arguments.to_json().unwrap_or_default()).collect();
+        }
         self.scorer.score(sample).await
     }
 }

@@ -137,6 +137,11 @@ pub async fn start<E: std::convert::From<Error>>(
     progress: ProgressFn<'_>,
 ) -> Result<Vec<Replay>, E> {
     let from = request.from.and_then(|from| from.at);
+    if let Some(spec) = request.spec.as_ref().filter(|spec| !spec.effects) {
+        let operators = list_operators(&mut connect.control().await?).await?;
+        let warning = crate::safety::warning(&operators, &[(&spec.operator_type, &spec.version)]);
+        warning.into_iter().for_each(|warning| progress(Progress::Warning(warning)));
+    }
     let replay = start_one(connect, request, progress).await?;
     started(&replay)?;
     if let (Some(wire::replay_point::At::TimeMs(from_ms)), true) = (from, replay.trimmed.is_empty()) {

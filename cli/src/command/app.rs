@@ -1,6 +1,7 @@
 //! `arqon app`: releases all queues of an app as one version.
 
 mod checks;
+mod promote;
 mod release;
 mod replay;
 mod status;
@@ -18,6 +19,12 @@ pub enum AppCommand {
     /// Show an app's versions and workers, and when the old workers can stop
     #[command(after_help = "Example: arqon app status search")]
     Status(status::StatusArgs),
+    /// Replay recent jobs on a version, compare, run its canary and promote it
+    #[command(after_help = "Examples:\n  arqon app release search@2\n  \
+        arqon app release search@2 --junit release.xml\n\n\
+        Start the version's workers with `--replays also` first. Running the command again continues the\n\
+        release. It exits with 0 if the version is live, with 3 if it has failed, and otherwise with 1.")]
+    Release(Box<release::ReleaseArgs>),
     /// Replay past jobs of all its queues on a version, and wait for them
     #[command(after_help = "Examples:\n  arqon app replay search@2 --from 3d --limit-jobs 1000\n  \
         arqon app replay search@2 --pipeline chunk --recorded notify\n\n\
@@ -31,14 +38,15 @@ pub enum AppCommand {
         Each queue's evidence is its newest replay on that version. A pipeline replay counts for all the\n\
         queues that it ran, and is checked with the arguments for its source. The replaced version finishes the\n\
         pipelines that it has started.")]
-    Promote(Box<release::PromoteArgs>),
+    Promote(Box<promote::PromoteArgs>),
     /// Abort a canary, or return to the version before
     #[command(after_help = "Example: arqon app undo search@2\n\n\
-        The open pipelines of the undone version continue on the live one.")]
-    Undo(release::UndoArgs),
+        The open pipelines of the undone version continue on the live one, and the limits and\n\
+        schedules that its tasks declare return to their earlier values.")]
+    Undo(promote::UndoArgs),
     /// Delete an app's releases, so that all its versions take live jobs
     #[command(after_help = "Example: arqon app forget search --yes")]
-    Forget(release::ForgetArgs),
+    Forget(promote::ForgetArgs),
 }
 
 /// Runs the subcommand.
@@ -49,10 +57,11 @@ pub async fn app(command: AppCommand) -> Result<(), Failure> {
     match command {
         AppCommand::List(args) => status::list(args).await,
         AppCommand::Status(args) => status::status(args).await,
+        AppCommand::Release(args) => release::release(*args).await,
         AppCommand::Replay(args) => replay::replay(args).await,
-        AppCommand::Promote(args) => release::promote(*args).await,
-        AppCommand::Undo(args) => release::undo(args).await,
-        AppCommand::Forget(args) => release::forget(args).await,
+        AppCommand::Promote(args) => promote::promote(*args).await,
+        AppCommand::Undo(args) => promote::undo(args).await,
+        AppCommand::Forget(args) => promote::forget(args).await,
     }
 }
 

@@ -2,7 +2,6 @@
 
 mod bus;
 mod create;
-mod report;
 mod run;
 mod workers;
 

@@ -13,10 +13,10 @@ mod status;
 
 use arqon_proto::wire;
 
-pub(crate) use self::canary::CanaryArgs;
+pub(crate) use self::canary::{CanaryArgs, parse_percent};
 use self::change::ChangeArgs;
 use self::diff::DiffArgs;
-pub(crate) use self::diff::exit_for;
+pub(crate) use self::diff::{EXIT_CODE_DIFFERENCES, exit_for};
 use self::list::ListArgs;
 use self::promote::PromoteArgs;
 use self::run::RunArgs;

@@ -152,6 +152,7 @@ fn scoring(call: &Call) -> Result<Option<Scoring>, Error> {
         by: call.get("score_by").map(str::to_owned),
         not_worse_by: call.parse("not_worse_by", |text| text.trim().parse::<f64>())?,
         lower_is_better: call.flag("lower_is_better")?,
+        ..ScoreSettings::default()
     };
     Ok(Some(Scoring::new(settings, None, None)?))
 }

@@ -20,6 +20,12 @@ interface Props {
   of: Version;
 }
 
+/** The live version first, then the canary, and the others from the newest on. */
+function inOrder(versions: Version[]): Version[] {
+  const rank = (version: Version): number => ["canary", "live"].indexOf(version.phase);
+  return versions.toReversed().sort((one, other) => rank(other) - rank(one));
+}
+
 function report(change: Output<"/apps/{name}/undo", "post">): void {
   if (change.unserved.length > 0) toast("warn", change.message, change.warnings);
   else done(change.message, change);
@@ -190,7 +196,7 @@ export function Apps({ name }: { name?: string }): JSX.Element {
                 {app.unserved.length > 0 && (
                   <Notice severity="bad">{`No worker of ${app.name} takes the jobs of ${app.unserved.join(", ")}.`}</Notice>
                 )}
-                {app.versions.toReversed().map((version) => (
+                {inOrder(app.versions).map((version) => (
                   <VersionCard key={version.version} app={app} of={version} />
                 ))}
               </>

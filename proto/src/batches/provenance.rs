@@ -19,6 +19,8 @@ pub const HANDOVER_HEADER: &str = "arqonbus-handover";
 pub const REPLAY_STEP_HEADER: &str = "arqonbus-replay-step";
 /// On a replayed follow-up of a join: the results of its members, or the name of an artifact that has them.
 pub const REPLAY_MEMBERS_HEADER: &str = "arqonbus-replay-members";
+/// On a result: the jobs and events that its job has submitted or published, as JSON. `{}` says that there are none.
+pub const CALLS_HEADER: &str = "arqonbus-calls";
 /// The capability of an operator that refuses replayed jobs without effects. Pipeline replays use its recorded results.
 pub const REPLAY_UNSAFE_CAPABILITY: &str = "replay-unsafe";
 

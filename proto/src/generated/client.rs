@@ -2794,6 +2794,8 @@ pub struct OperatorRegistration {
     pub app_queues: ::prost::alloc::vec::Vec<AppQueue>,
     #[prost(string, tag = "14")]
     pub app_topics: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "15")]
+    pub task_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppQueue {

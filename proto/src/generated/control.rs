@@ -1849,6 +1849,10 @@ pub struct Promotion {
     pub app: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "11")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "12")]
+    pub earlier_limits: ::core::option::Option<QueueSettingsChange>,
+    #[prost(message, optional, tag = "13")]
+    pub earlier_schedule: ::core::option::Option<Schedule>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetiredOperator {

@@ -9,6 +9,7 @@ use std::{
 use crate::{
     Class, Distribution, FAILURE_PATH, Job, JobDifference, Jobs, Measure, Outcome, PathStatus, ReasonKind, Rules,
     Verdict,
+    calls::is_call_path,
     coverage::Coverage,
     differences::{Difference, Differences, Location},
     distribution::Sketch,
@@ -20,6 +21,7 @@ use crate::{
         UNJUDGED_REASON_COUNT_MAX,
     },
     noise::{Baseline, Observations},
+    order::Rankings,
     parsed::Parsed,
     payload,
     record::Record,
@@ -51,6 +53,7 @@ pub struct Comparison<F = File> {
     inputs: Inputs,
     errors: Errors,
     run_times: RunTimes,
+    rankings: Rankings,
     /// Job counts for the first [`UNJUDGED_REASON_COUNT_MAX`] reasons in alphabetical order.
     unjudged: BTreeMap<String, u64>,
 }
@@ -82,9 +85,23 @@ struct Findings {
     paths: BTreeMap<u64, (u64, Option<JobDifference>)>,
     /// By schema, path and measure; the first [`PATH_COUNT_MAX`] that occur.
     sketches: BTreeMap<(String, String, Measure), Sketch>,
+    /// By path: the number of jobs in which a call has changed there.
+    calls: BTreeMap<String, u64>,
 }
 
 impl Findings {
+    fn add_calls(&mut self, record: &Record, counts: &mut Counts) {
+        let failed = record.changes().filter(|found| found.has_failed());
+        let (calls, results): (Vec<_>, Vec<_>) = failed.partition(|found| is_call_path(found.path));
+        counts.changed_calls += u64::from(!calls.is_empty());
+        counts.changed_calls_only += u64::from(!calls.is_empty() && results.is_empty());
+        for found in calls {
+            if self.calls.len() < PATH_COUNT_MAX || self.calls.contains_key(found.path) {
+                *self.calls.entry(found.path.to_owned()).or_default() += 1;
+            }
+        }
+    }
+
     fn add(&mut self, job: Job, record: &Record) {
         if record.class() != Class::Equal {
             self.worst.add(record.largest(job));
@@ -151,6 +168,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
             inputs: Inputs::default(),
             errors: Errors::default(),
             run_times: RunTimes::default(),
+            rankings: Rankings::default(),
             unjudged: BTreeMap::new(),
         }
     }
@@ -282,14 +300,19 @@ impl<F: Read + Write + Seek> Comparison<F> {
             None => Outcomes::default(),
         };
         let new = new.map(|span| self.store.outcome(span)).transpose()?;
+        if let Some(reason) = new.as_ref().and_then(|new| call_problem(old, new)) {
+            self.put_unjudged(job, reason);
+            return Ok(());
+        }
         let baseline = baseline.map(|span| self.store.outcome(span)).transpose()?;
+        let baseline = baseline.filter(|run| run.calls.problem.is_none());
         self.baseline.prepare(&mut self.store)?;
         self.baseline.spool(&mut self.store)?;
         let failure = |outcome: &Outcome| outcome.failure.clone();
         let mut results = None;
         let record = match (old.failure.is_some(), &new) {
             (_, None) => self.count(Class::Missing, job, None),
-            (true, Some(new)) if new.failure.is_some() => self.count(Class::BothFailed, job, failure(new)),
+            (true, Some(new)) if new.failure.is_some() => self.compare_failures(job, old, new),
             (true, Some(_)) => self.count(Class::NewlyFixed, job, failure(old)),
             (false, Some(new)) if new.failure.is_some() => self.count(Class::NewlyFailing, job, failure(new)),
             (false, Some(new)) => {
@@ -327,8 +350,16 @@ impl<F: Read + Write + Seek> Comparison<F> {
     fn compare(&mut self, job: Job, payloads: &[Parsed<'_>; 2]) -> io::Result<(Option<Span>, Observations)> {
         let old = payloads[0].outcome;
         let new = payloads[1].outcome;
-        self.pairs.iter_mut().try_for_each(|pairs| pairs.add(job, old, new))?;
         let compared = payload::compare(&self.rules, job, payloads, self.baseline.observer(old, new));
+        if let Some(pairs) = &mut self.pairs {
+            let mut new = new.clone();
+            // Within the rules, the recorded result holds for the new arguments too.
+            new.calls.is_result_assumed &= compared.differences.iter().any(|(at, _)| is_call_path(&at.path));
+            pairs.add(job, old, &new)?;
+        }
+        self.counts.unchecked_calls += u64::from(compared.has_unlisted_calls);
+        self.counts.unlisted_calls += u64::from(!new.calls.unlisted.is_empty());
+        compared.orders.iter().for_each(|(path, order)| self.rankings.add(path.clone(), *order));
         let mut record = None;
         if compared.differences.is_empty() && compared.tolerated.is_empty() {
             self.counts.add(Class::Equal);
@@ -340,6 +371,19 @@ impl<F: Read + Write + Seek> Comparison<F> {
         }
         self.coverage.add(&self.rules, job, payloads, &compared.rescaled);
         Ok((record, compared.observations))
+    }
+
+    /// A job that fails in both versions has changed if it makes other calls before that.
+    fn compare_failures(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<Option<Span>> {
+        let [one, other] = [old, new].map(|outcome| Outcome { calls: outcome.calls.clone(), ..Outcome::default() });
+        let compared = payload::compare(&self.rules, job, &Parsed::pair(&one, &other), None);
+        if compared.differences.is_empty() || old.calls.obstacle(&new.calls).is_some() {
+            return self.count(Class::BothFailed, job, new.failure.clone());
+        }
+        let record = Record::of_results("", &compared).write(&mut self.store)?;
+        self.counts.jobs += 1;
+        self.differences.merge(compared.differences);
+        Ok(Some(record))
     }
 
     /// Records the differences between two runs of the old version, and returns them if both succeeded. `parsed` has
@@ -401,6 +445,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
                 }
                 (None, class) => {
                     counts.changed += 1;
+                    findings.add_calls(&record, &mut counts);
                     counts.undecided += u64::from(record.status != Some(PathStatus::Fail));
                     counts.over_limit += u64::from(record.changes().any(|found| found.change.is_over_limit()));
                     if counts.changed > EXAMPLE_COUNT_MAX as u64 {
@@ -414,6 +459,8 @@ impl<F: Read + Write + Seek> Comparison<F> {
         }
         let mut verdict = Verdict::new(&counts, tested);
         verdict.explain_unjudged(self.unjudged);
+        verdict.add_calls(&counts, findings.calls);
+        self.rankings.lost().take(3).for_each(|message| verdict.add(ReasonKind::Reordered, message));
         error_reason.into_iter().for_each(|message| verdict.add(ReasonKind::NewError, message));
         if statuses.is_truncated && counts.changed > 0 {
             let message =
@@ -460,6 +507,12 @@ impl<F: Read + Write + Seek> Comparison<F> {
         records.sort_unstable_by_key(|(job, _)| *job);
         Ok(records)
     }
+}
+
+/// Why the calls of the two outcomes cannot be compared, unless a failure decides on the job anyway.
+fn call_problem<'a>(old: &'a Outcome, new: &'a Outcome) -> Option<&'a str> {
+    let have_succeeded = old.failure.is_none() && new.failure.is_none();
+    new.calls.problem.as_deref().or_else(|| old.calls.obstacle(&new.calls).filter(|_| have_succeeded))
 }
 
 /// The paths with changes that noise does not explain, and the number of those omitted.

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     Job, Rules,
     array::View,
+    calls,
     display::number,
-    json::Value,
+    json::{self, Value},
     limits::SCHEMA_COUNT_MAX,
     parsed::Parsed,
-    path::{ARTIFACTS_FIELD, Step},
+    path::{ARTIFACTS_FIELD, OPTIONS_FIELD, Step},
     payload::{Field, Rescaled, decoded, key, vector},
     rules::{Entry, Rule, Setting},
     summary::{RuleProblem, RuleWarning},
@@ -57,22 +58,48 @@ impl Coverage {
         Self { rules: vec![None; rules.all().len()], schemas: BTreeSet::new() }
     }
 
-    /// Records how the rule for the old result's schema fits the payloads of a job.
-    pub(crate) fn add(&mut self, rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], rescaled: &Rescaled) {
-        let old = payloads[0].outcome;
-        let new = payloads[1].outcome;
-        if !self.schemas.contains(&old.schema) {
-            self.schemas.insert(old.schema.clone());
+    /// The rule for `schema`, which is now known to match something, and the usage of its entries if it has any.
+    fn select<'a>(&'a mut self, rules: &'a Rules, schema: &str) -> Option<(&'a Rule, &'a mut [Usage])> {
+        if !self.schemas.contains(schema) {
+            self.schemas.insert(schema.to_owned());
             if self.schemas.len() > SCHEMA_COUNT_MAX {
                 self.schemas.pop_last();
             }
         }
-        let Some(index) = rules.position(&old.schema) else { return };
+        let index = rules.position(schema)?;
         let rule = &rules.all()[index];
         let usages = self.rules[index].get_or_insert_with(|| vec![Usage::default(); rule.entries.len()]);
-        if rule.entries.is_empty() {
-            return;
+        (!usages.is_empty()).then_some((rule, usages))
+    }
+
+    fn add_calls(&mut self, rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) {
+        let mut failures = BTreeMap::new();
+        for call in payloads.iter().flat_map(|payload| &payload.outcome.calls.made) {
+            let schema = calls::schema(&call.target);
+            let Some((rule, usages)) = self.select(rules, &schema) else { continue };
+            let [arguments, _] = Parsed::pair(&call.arguments, &call.arguments);
+            let text = call.options_text();
+            let options = json::read(text.as_bytes());
+            let mut survey = CoverageWalk { rule, steps: Vec::new(), usages, failures: BTreeMap::new() };
+            survey.payload(&arguments);
+            options.iter().for_each(|options| survey.below(Step::Field(OPTIONS_FIELD), options));
+            // A rule for all schemas was probably written for the results.
+            if rule.schema.starts_with(calls::SCHEMA_PREFIX) {
+                let position = rules.position(&schema).unwrap_or_default();
+                failures.extend(survey.failures.into_iter().map(|(index, reason)| ((position, index), reason)));
+            }
         }
+        for ((position, index), reason) in failures {
+            self.rules[position].iter_mut().for_each(|usages| usages[index].failures.add(job, reason.clone()));
+        }
+    }
+
+    /// Records how the rules fit the results and the calls of a job.
+    pub(crate) fn add(&mut self, rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], rescaled: &Rescaled) {
+        let old = payloads[0].outcome;
+        let new = payloads[1].outcome;
+        self.add_calls(rules, job, payloads);
+        let Some((rule, usages)) = self.select(rules, &old.schema) else { return };
         let mut survey = CoverageWalk { rule, steps: Vec::new(), usages, failures: BTreeMap::new() };
         survey.payload(&payloads[0]);
         if old != new {
@@ -175,7 +202,7 @@ impl<'v> CoverageWalk<'_, 'v> {
             },
         };
         for (index, entry) in self.rule.entries.iter().enumerate() {
-            if entry.setting != Setting::IgnoreArtifacts && !entry.pattern.is_in_artifacts() {
+            if entry.setting != Setting::IgnoreArtifacts && !entry.pattern.is_outside_payload() {
                 self.failures.entry(index).or_insert_with(|| reason.clone());
             }
         }
@@ -247,6 +274,9 @@ impl<'v> CoverageWalk<'_, 'v> {
                 Err(format!("an element has no field {:?}", names.join(".")))
             }
             (Value::Array(_), _) => Ok(()),
+            (Value::Object(fields), Setting::Unordered) if fields.iter().all(|it| matches!(it.1, Value::Number(_))) => {
+                Ok(())
+            }
             _ => is_not("an array"),
         });
         match value {

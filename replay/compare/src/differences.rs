@@ -27,8 +27,8 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    pub(crate) fn new(steps: &[Step<'_>], schema: &Arc<str>) -> Self {
-        Self { depth: steps.len(), path: path::text(steps), schema: schema.clone() }
+    pub(crate) fn new(prefix: &str, steps: &[Step<'_>], schema: &Arc<str>) -> Self {
+        Self { depth: steps.len(), path: path::below(prefix, path::text(steps)), schema: schema.clone() }
     }
 
     /// The location of a result property outside the payload.

@@ -62,7 +62,7 @@ pub(crate) fn warnings(summary: &Summary, about: &About) -> Vec<String> {
 
 /// The worst group, unless it is a reason for the verdict, and the new kinds of error. They contain user data.
 pub(crate) fn findings(
-    Summary { verdict, worst_group, new_errors, noise, .. }: &Summary,
+    Summary { verdict, worst_group, new_errors, noise, counts, .. }: &Summary,
 ) -> Vec<(&'static str, String)> {
     let group = worst_group
         .iter()
@@ -71,7 +71,11 @@ pub(crate) fn findings(
     let errors = new_errors.iter().filter(|_| noise.failing_once > 0).take(3).map(|error| {
         ("New error", format!("{} in {}, such as {}", error.kind, counted(error.jobs, "job"), error.example))
     });
-    group.map(|group| ("Worst group", group.message.clone())).chain(errors).collect()
+    let unchecked = (counts.unchecked_calls > 0).then(|| {
+        let jobs = counted(counts.unchecked_calls, "job");
+        ("Not compared", format!("the side calls of {jobs}, because the new version tests has_effects or records none"))
+    });
+    group.map(|group| ("Worst group", group.message.clone())).chain(errors).chain(unchecked).collect()
 }
 
 /// The [`findings`] and the run time, as plain text.

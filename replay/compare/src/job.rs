@@ -5,6 +5,8 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::Calls;
+
 /// A job's position in the jobs topic, displayed as `partition/offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Job {
@@ -38,6 +40,8 @@ pub struct Outcome {
     pub replay_created_ms: u64,
     /// How long the job ran, in microseconds. It never makes two results differ.
     pub run_us: Option<u64>,
+    /// They also count if the job failed.
+    pub calls: Calls,
 }
 
 /// Describes a payload that is a raw array of numbers in C order.

@@ -174,8 +174,9 @@ fn write_all(out: &mut String, cases: &[Case], about: &About) -> std::fmt::Resul
             Result::Passed(output) => writeln!(out, "><system-out>{}</system-out></testcase>", lines(output))?,
             Result::Skipped(message) => writeln!(out, "><skipped message=\"{}\"/></testcase>", escaped(message))?,
             Result::Failed { message, details } => {
+                // GitLab shows only the element's text.
+                let details = lines(format!("{message}\n{details}").trim_end());
                 let message = escaped(message);
-                let details = lines(details);
                 writeln!(out, "><failure message=\"{message}\">{details}</failure></testcase>")?;
             }
         }

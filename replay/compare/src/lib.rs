@@ -33,10 +33,13 @@
 //!   jobs, the new version differs from the old results as a second run of the old version does. Noise never overrides
 //!   a rule: a difference beyond a `tolerance`, `cosine` or `bits` limit is always a change.
 //!
+//! The same holds for the [`Calls`] that the job has made.
+//!
 //! [`Summary::verdict`] says whether the new version passes, and what the sample could have missed.
 
 mod about;
 mod array;
+mod calls;
 mod class;
 mod comparison;
 mod content;
@@ -57,6 +60,7 @@ mod markdown;
 mod markup;
 mod noise;
 mod number;
+mod order;
 mod parsed;
 mod path;
 mod payload;
@@ -73,6 +77,7 @@ mod verdict;
 mod worst;
 
 pub use about::{About, StepReport};
+pub use calls::{Call, Calls};
 pub use class::Class;
 pub use comparison::{Comparison, Error};
 pub use content::{CONTENT_SIZE_MAX, is_known_format};

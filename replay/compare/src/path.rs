@@ -9,15 +9,24 @@
 //! **.b              field b at any depth, also at the top
 //! a.**              a and everything below it
 //! (artifacts)[0].a  field a of the first artifact
+//! (options).key     an option of a call
 //! "x.y"."[z]"       names with special characters, quoted as in JSON
 //! ```
 
 use std::fmt;
 
-use crate::{json::write_text, limits::PATH_SIZE_MAX, rules::ARTIFACTS_PATH, tagged::FRAME_FIELD};
+use crate::{
+    calls::{OPTIONS_PATH, is_call_path},
+    json::write_text,
+    limits::PATH_SIZE_MAX,
+    rules::ARTIFACTS_PATH,
+    tagged::FRAME_FIELD,
+};
 
 /// The first step of the paths inside artifacts, which is written as [`ARTIFACTS_PATH`].
 pub(crate) const ARTIFACTS_FIELD: &str = "\0artifacts";
+/// The same for the options of a call, and [`OPTIONS_PATH`].
+pub(crate) const OPTIONS_FIELD: &str = "\0options";
 
 /// One step down from an object or array.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -50,6 +59,7 @@ pub(crate) fn text(steps: &[Step<'_>]) -> String {
         match step {
             Step::Element | Step::Index(_) => out.push_str("[*]"),
             Step::Field(ARTIFACTS_FIELD) if out.is_empty() => out.push_str(ARTIFACTS_PATH),
+            Step::Field(OPTIONS_FIELD) if out.is_empty() => out.push_str(OPTIONS_PATH),
             Step::Encoding(_) => {}
             Step::Field(name) | Step::Column(_, name) => {
                 if !out.is_empty() {
@@ -64,6 +74,17 @@ pub(crate) fn text(steps: &[Step<'_>]) -> String {
         }
     }
     if out.is_empty() { "$".to_owned() } else { out }
+}
+
+/// A path below the prefix of a call. A result has an empty prefix.
+pub(crate) fn below(prefix: &str, path: impl Into<String>) -> String {
+    let path = path.into();
+    match &*path {
+        _ if prefix.is_empty() => path,
+        "$" => prefix.to_owned(),
+        _ if path.starts_with('[') => format!("{prefix}{path}"),
+        _ => format!("{prefix}.{path}"),
+    }
 }
 
 fn is_bare(name: &str) -> bool {
@@ -103,6 +124,8 @@ pub(crate) enum PatternError {
     Unexpected(String),
     #[error("a quoted name is not closed, or has an invalid escape")]
     Quotes,
+    #[error("a call has a rule of its own; write schema = \"call:NAME\", and leave \"(call NAME)\" out of the path")]
+    Call,
 }
 
 impl Pattern {
@@ -118,6 +141,8 @@ impl Pattern {
             }
         } else if text.is_empty() {
             return Err(PatternError::Empty);
+        } else if is_call_path(text) {
+            return Err(PatternError::Call);
         }
         while !rest.is_empty() {
             let (part, remainder) = part(rest, &text[..text.len() - rest.len()])?;
@@ -141,9 +166,8 @@ impl Pattern {
         Self(Vec::new())
     }
 
-    /// Whether it names no part of the payload itself.
-    pub(crate) fn is_in_artifacts(&self) -> bool {
-        matches!(self.0.first(), Some(Part::Field(name)) if name == ARTIFACTS_FIELD)
+    pub(crate) fn is_outside_payload(&self) -> bool {
+        matches!(self.0.first(), Some(Part::Field(name)) if name == ARTIFACTS_FIELD || name == OPTIONS_FIELD)
     }
 
     /// Whether it ends in `*` or `**`, and so matches values of any type.
@@ -219,8 +243,10 @@ impl Pattern {
 
 /// Parses the first part of `rest`, and returns it with the remainder. `before` is the text already parsed.
 fn part<'a>(rest: &'a str, before: &str) -> Result<(Part, &'a str), PatternError> {
-    if let Some(remainder) = rest.strip_prefix(ARTIFACTS_PATH).filter(|_| before.is_empty()) {
-        return Ok((Part::Field(ARTIFACTS_FIELD.to_owned()), remainder));
+    for (path, field) in [(ARTIFACTS_PATH, ARTIFACTS_FIELD), (OPTIONS_PATH, OPTIONS_FIELD)] {
+        if let Some(remainder) = rest.strip_prefix(path).filter(|_| before.is_empty()) {
+            return Ok((Part::Field(field.to_owned()), remainder));
+        }
     }
     if let Some(inner) = rest.strip_prefix('[') {
         return match inner.split_once(']').ok_or(PatternError::Index)? {

@@ -1,7 +1,8 @@
-//! Compares two successful results of a job.
+//! Compares two results of a job.
 
 mod arrays;
 mod artifacts;
+mod calls;
 
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
@@ -19,6 +20,7 @@ use crate::{
     limits::{EXCERPT_LENGTH_MAX, LENGTH_CHANGE_MAX, PATH_COUNT_MAX, TRIAL_DEPTH_MAX},
     noise::{Observations, Observer, Values},
     number::{Distance, Number},
+    order::Reordered,
     parsed::Parsed,
     path::{self, Step},
     rules::{DTYPE_PATH, NO_RULE, Rule, SCHEMA_PATH, SHAPE_PATH, Setting, Tolerance},
@@ -37,6 +39,10 @@ pub(crate) struct Compared {
     pub(crate) is_confirmed: bool,
     /// Empty without an observer.
     pub(crate) observations: Observations,
+    /// By path.
+    pub(crate) orders: Vec<(String, Reordered)>,
+    /// A recorded call was not compared, because the new run may make it without listing it.
+    pub(crate) has_unlisted_calls: bool,
 }
 
 /// By the index of a `cosine` entry: the old and new length of a vector that it accepted although they differ.
@@ -47,21 +53,11 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], obser
     let old = payloads[0].outcome;
     let new = payloads[1].outcome;
     let given = rules.of(&old.schema);
-    let rule = given.unwrap_or(&NO_RULE);
-    let is_confirmed = old.payload == new.payload || (!old.artifacts.is_empty() && old.artifacts == new.artifacts);
-    let mut walk = Walk { is_confirmed, observer, ..Walk::new(rule, job, old.schema.as_str().into()) };
-    walk.metadata(SCHEMA_PATH, rule.ignores_schema, &old.schema, &new.schema);
-    walk.artifacts(payloads);
-    let layouts = old.layout.as_ref().zip(new.layout.as_ref());
-    if let Some((old, new)) = layouts {
-        walk.metadata(DTYPE_PATH, rule.ignores_dtype, &old.dtype, &new.dtype);
-        walk.metadata(SHAPE_PATH, rule.ignores_shape, &old.shape, &new.shape);
-    }
-    // Identical bytes encode different numbers under a different dtype.
-    let is_same = old.payload == new.payload && layouts.is_none_or(|(old, new)| old.dtype == new.dtype);
-    if !is_same && !rule.ignores(&[]) {
-        walk.payloads(payloads, given.is_some());
-    }
+    let mut walk = Walk::new(given.unwrap_or(&NO_RULE), job, old.schema.as_str().into());
+    walk.is_confirmed = false;
+    walk.observer = observer;
+    walk.outcomes(payloads, given.is_some());
+    let has_unlisted_calls = walk.calls(rules, &old.calls, &new.calls);
     for (location, _) in walk.found.iter() {
         walk.tolerated.remove(&location.path);
     }
@@ -72,6 +68,8 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], obser
         tolerated: walk.tolerated,
         rescaled: walk.rescaled,
         is_confirmed: walk.is_confirmed,
+        orders: walk.orders,
+        has_unlisted_calls,
     }
 }
 
@@ -90,6 +88,8 @@ struct Walk<'r, 'v> {
     rule: &'r Rule,
     job: Job,
     schema: Arc<str>,
+    /// Starts the paths inside a call.
+    prefix: String,
     steps: Vec<Step<'v>>,
     /// Nesting depth of trial comparisons, which match the elements of unordered arrays.
     trial_depth: usize,
@@ -100,6 +100,7 @@ struct Walk<'r, 'v> {
     last_tolerated: (Vec<Step<'v>>, f64),
     rescaled: Rescaled,
     is_confirmed: bool,
+    orders: Vec<(String, Reordered)>,
 }
 
 impl<'r, 'v> Walk<'r, 'v> {
@@ -108,6 +109,7 @@ impl<'r, 'v> Walk<'r, 'v> {
             rule,
             job,
             schema,
+            prefix: String::new(),
             steps: Vec::new(),
             trial_depth: 0,
             found: Differences::default(),
@@ -116,6 +118,34 @@ impl<'r, 'v> Walk<'r, 'v> {
             last_tolerated: (Vec::new(), 0.0),
             rescaled: Rescaled::new(),
             is_confirmed: true,
+            orders: Vec::new(),
+        }
+    }
+
+    fn path(&self) -> String {
+        path::below(&self.prefix, path::text(&self.steps))
+    }
+
+    /// Compares two results, or the arguments of two calls.
+    fn outcomes(&mut self, payloads: &'v [Parsed<'_>; 2], has_rule: bool) {
+        let old = payloads[0].outcome;
+        let new = payloads[1].outcome;
+        let rule = self.rule;
+        // A call without arguments says nothing about a result that is ignored.
+        let has_content = self.prefix.is_empty() || !old.payload.is_empty();
+        self.is_confirmed |= has_content && old.payload == new.payload;
+        self.is_confirmed |= !old.artifacts.is_empty() && old.artifacts == new.artifacts;
+        self.metadata(SCHEMA_PATH, rule.ignores_schema, &old.schema, &new.schema);
+        self.artifacts(payloads);
+        let layouts = old.layout.as_ref().zip(new.layout.as_ref());
+        if let Some((old, new)) = layouts {
+            self.metadata(DTYPE_PATH, rule.ignores_dtype, &old.dtype, &new.dtype);
+            self.metadata(SHAPE_PATH, rule.ignores_shape, &old.shape, &new.shape);
+        }
+        // Identical bytes encode different numbers under a different dtype.
+        let is_same = old.payload == new.payload && layouts.is_none_or(|(old, new)| old.dtype == new.dtype);
+        if !is_same && !rule.ignores(&[]) {
+            self.payloads(payloads, has_rule);
         }
     }
 
@@ -129,7 +159,7 @@ impl<'r, 'v> Walk<'r, 'v> {
             return;
         }
         self.last_tolerated = (self.steps.clone(), value);
-        let largest = self.tolerated.entry(path::text(&self.steps)).or_insert((measure, value));
+        let largest = self.tolerated.entry(self.path()).or_insert((measure, value));
         if (measure, value) > *largest {
             *largest = (measure, value);
         }
@@ -145,7 +175,7 @@ impl<'r, 'v> Walk<'r, 'v> {
         }
         let observer = self.observer.as_mut().filter(|_| !change.is_over_limit());
         let key = observer.map(|observer| observer.add(&self.steps, values, change.extremes.absolute_max));
-        self.found.add(Location::new(&self.steps, &self.schema), change, key, example);
+        self.found.add(Location::new(&self.prefix, &self.steps, &self.schema), change, key, example);
     }
 
     /// Records that the values at the current path are equal.
@@ -161,7 +191,8 @@ impl<'r, 'v> Walk<'r, 'v> {
             let kinds = if self.rule.is_exact { Kinds(kinds.0 | Kinds::OVER_LIMIT.0) } else { kinds };
             let observer = self.observer.as_mut().filter(|_| !self.rule.is_exact);
             let key = observer.map(|observer| observer.add_metadata(path, old, new));
-            self.found.add(Location::metadata(path, &self.schema), kinds.into(), key, || example(job, old, new, None));
+            let location = Location::metadata(&path::below(&self.prefix, path), &self.schema);
+            self.found.add(location, kinds.into(), key, || example(job, old, new, None));
         }
     }
 
@@ -412,6 +443,11 @@ impl<'r, 'v> Walk<'r, 'v> {
     }
 
     fn objects(&mut self, old_fields: &'v [Field<'v>], new_fields: &'v [Field<'v>]) {
+        if let Some(reordered) = Reordered::of(old_fields, new_fields)
+            && self.rule.reordering(&self.steps).is_none()
+        {
+            self.orders.push((self.path(), reordered));
+        }
         let order = |old: &&Field<'_>, new: &&Field<'_>| json::compare_names(&old.0, &new.0);
         for (old, new) in merge_join(old_fields.iter(), new_fields.iter(), order) {
             let Some((name, _)) = old.or(new) else { continue };

@@ -48,6 +48,13 @@ pub(crate) struct AtPath<'a> {
     status: Option<PathStatus>,
 }
 
+impl AtPath<'_> {
+    /// Whether it is a change for certain, and not merely undecided.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.status == Some(PathStatus::Fail)
+    }
+}
+
 fn is_change(status: Option<PathStatus>) -> bool {
     status > Some(PathStatus::Ignored)
 }
@@ -131,8 +138,8 @@ impl<'a> Record<'a> {
             one.change.size().partial_cmp(&other.change.size()).unwrap_or(std::cmp::Ordering::Equal)
         };
         // A difference at a failed path says more than an undecided one.
-        let has_failed = self.changes().any(|found| found.status == Some(PathStatus::Fail));
-        let is_relevant = |found: &&AtPath| !has_failed || found.status == Some(PathStatus::Fail);
+        let has_failed = self.changes().any(AtPath::has_failed);
+        let is_relevant = |found: &&AtPath| !has_failed || found.has_failed();
         if let Some(found) = self.changes().filter(is_relevant).rev().max_by(by_size) {
             return self.at(job, found);
         }

@@ -76,7 +76,15 @@ impl Rules {
     /// # Errors
     /// The first error, with its line and column.
     pub fn parse(text: &str, file: &str) -> Result<Self, RulesError> {
-        parse::parse(text, file).map(Self)
+        Self::parse_among(text, file, &["rule"])
+    }
+
+    /// As [`Self::parse`], for a file that has other settings too. `keys` are all that it may have at the top.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_among(text: &str, file: &str, keys: &'static [&'static str]) -> Result<Self, RulesError> {
+        parse::parse(text, file, keys).map(Self)
     }
 
     pub(crate) fn all(&self) -> &[Rule] {

@@ -37,6 +37,9 @@ pub struct ScoreSettings {
     /// The largest acceptable loss in the mean. Without it, the score is only reported.
     pub not_worse_by: Option<f64>,
     pub lower_is_better: bool,
+    /// The scorer reads the calls, so its limit also decides on changed calls.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub covers_calls: bool,
 }
 
 impl ScoreSettings {
@@ -65,6 +68,10 @@ pub struct Score {
     pub unlabelled: u64,
     /// Jobs for which the scorer failed.
     pub unjudged: u64,
+    /// Jobs that were left out because they failed in either version.
+    pub failed: u64,
+    /// Jobs that were left out because a changed call leaves their result unknown.
+    pub assumed: u64,
     /// The first unjudged jobs, each with its error.
     pub errors: Vec<String>,
     pub worst: Vec<Loss>,
@@ -176,8 +183,10 @@ impl Score {
 impl Summary {
     /// Adds a score. If it has a requirement, that decides on the changed results.
     pub fn set_score(&mut self, score: Score) {
+        let failed = self.counts.newly_failing + self.counts.newly_fixed + self.counts.both_failed;
+        let score = Score { failed, ..score };
         if let Some((check, message)) = score.check() {
-            self.verdict.cover_with_score(&self.counts);
+            self.verdict.cover_with_score(&self.counts, score.settings.covers_calls);
             match check {
                 ScoreCheck::Met => {}
                 ScoreCheck::Worse => self.verdict.add(ReasonKind::ScoreWorse, message),
@@ -272,6 +281,10 @@ impl Scores {
 
     pub fn add_unlabelled(&mut self) {
         self.score.unlabelled += 1;
+    }
+
+    pub fn add_assumed(&mut self) {
+        self.score.assumed += 1;
     }
 
     pub fn finish(self) -> Score {

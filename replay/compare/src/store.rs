@@ -4,7 +4,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::{Buf, Bytes};
 
-use crate::{Layout, Outcome, limits::BUFFER_SIZE_MAX};
+use crate::{Calls, Layout, Outcome, limits::BUFFER_SIZE_MAX};
 
 /// A byte range in the file.
 #[derive(Clone, Copy, Debug)]
@@ -22,9 +22,10 @@ impl Span {
 /// An append-only file that no other process writes.
 ///
 /// ```text
-/// 0        4           8         12      16      20
-/// │ schema │ artifacts │ failure │ dtype │ shape │ the five texts… │ three times │ contents │ payload…
-/// The sizes come first; 2^32 - 1 is none. The contents are a count and the spans of other outcomes.
+/// 0        4           8         12      16      20      24
+/// │ schema │ artifacts │ failure │ dtype │ shape │ calls │ the six texts… │ three times │ parts │ payload…
+/// The sizes come first; 2^32 - 1 is none. The calls are JSON. The parts are a count and the spans of other outcomes:
+/// the arguments of each call, and then the contents.
 /// ```
 #[derive(Debug)]
 pub(crate) struct Store<F> {
@@ -102,10 +103,11 @@ impl<F: Read + Write + Seek> Store<F> {
 
     pub(crate) fn append_outcome(&mut self, outcome: &Outcome) -> io::Result<Span> {
         let size = |text: &str| u32::try_from(text.len()).map_err(|_| invalid("a string must be smaller than 4 GiB"));
-        let Outcome { schema, payload, artifacts, contents, layout, failure, appended_ms, replay_created_ms, run_us } =
-            outcome;
+        let Outcome { schema, payload, artifacts, contents, layout, failure, calls, .. } = outcome;
+        let Outcome { appended_ms, replay_created_ms, run_us, .. } = outcome;
         let (dtype, shape) = layout.as_ref().map(|layout| (&layout.dtype, &layout.shape)).unzip();
-        let texts = [Some(schema), Some(artifacts), failure.as_ref(), dtype, shape];
+        let calls_text = (*calls != Calls::default()).then(|| serde_json::to_string(calls)).transpose()?;
+        let texts = [Some(schema), Some(artifacts), failure.as_ref(), dtype, shape, calls_text.as_ref()];
         let mut header = Vec::with_capacity(64);
         for text in texts {
             header.extend(text.map_or(Ok(NO_TEXT), |text| size(text))?.to_le_bytes());
@@ -116,29 +118,32 @@ impl<F: Read + Write + Seek> Store<F> {
                 .into_iter()
                 .flat_map(|time| time.to_le_bytes()),
         );
-        header.extend((contents.len() as u32).to_le_bytes());
-        for content in contents {
-            let Span { position, size } = self.append_outcome(content)?;
+        header.extend(((calls.made.len() + contents.len()) as u32).to_le_bytes());
+        for part in calls.made.iter().map(|call| &call.arguments).chain(contents) {
+            let Span { position, size } = self.append_outcome(part)?;
             header.extend(position.to_le_bytes().into_iter().chain(size.to_le_bytes()));
         }
         self.append(&[&header, payload])
     }
 
-    /// An outcome, and the spans of its contents.
+    /// An outcome without arguments and contents, and their spans.
     pub(crate) fn without_contents(&mut self, span: Span) -> io::Result<(Outcome, Vec<Span>)> {
         parsed(self.read(span)?.into()).ok_or_else(|| invalid("the temporary file is corrupt"))
     }
 
     pub(crate) fn outcome(&mut self, span: Span) -> io::Result<Outcome> {
-        let (outcome, contents) = self.without_contents(span)?;
-        let contents = contents.into_iter().map(|span| self.outcome(span)).collect::<io::Result<_>>()?;
-        Ok(Outcome { contents, ..outcome })
+        let (mut outcome, spans) = self.without_contents(span)?;
+        let mut parts = spans.into_iter().map(|span| self.outcome(span));
+        for (call, arguments) in outcome.calls.made.iter_mut().zip(&mut parts) {
+            call.arguments = arguments?;
+        }
+        Ok(Outcome { contents: parts.collect::<io::Result<_>>()?, ..outcome })
     }
 }
 
 fn parsed(mut rest: Bytes) -> Option<(Outcome, Vec<Span>)> {
-    let sizes = [(); 5].map(|()| rest.try_get_u32_le().ok());
-    let [schema, artifacts, failure, dtype, shape] = sizes.map(|size| match size? {
+    let sizes = [(); 6].map(|()| rest.try_get_u32_le().ok());
+    let [schema, artifacts, failure, dtype, shape, calls] = sizes.map(|size| match size? {
         NO_TEXT => Some(None),
         size => {
             let text = str::from_utf8(rest.get(..size as usize)?).ok()?.to_owned();
@@ -153,13 +158,17 @@ fn parsed(mut rest: Bytes) -> Option<(Outcome, Vec<Span>)> {
     let count = rest.try_get_u32_le().ok()?;
     let span = |_| Some(Span { position: rest.try_get_u64_le().ok()?, size: rest.try_get_u32_le().ok()? });
     let spans = (0..count).map(span).collect::<Option<_>>()?;
-    let schema = schema??;
-    let artifacts = artifacts??;
-    let failure = failure?;
-    let payload = rest;
-    let contents = Vec::new();
-    Some((
-        Outcome { schema, payload, artifacts, contents, layout, failure, appended_ms, replay_created_ms, run_us },
-        spans,
-    ))
+    let outcome = Outcome {
+        schema: schema??,
+        payload: rest,
+        artifacts: artifacts??,
+        contents: Vec::new(),
+        layout,
+        failure: failure?,
+        appended_ms,
+        replay_created_ms,
+        run_us,
+        calls: calls?.map_or(Ok(Calls::default()), |text| serde_json::from_str(&text)).ok()?,
+    };
+    Some((outcome, spans))
 }

@@ -104,6 +104,18 @@ pub struct Counts {
     /// Changed jobs that break an explicit rule: `tolerance`, `cosine`, `bits` or `exact`.
     #[serde(default)]
     pub over_limit: u64,
+    /// Changed jobs with a changed, missing or extra call.
+    #[serde(default)]
+    pub changed_calls: u64,
+    /// Those of them whose result has not changed.
+    #[serde(default)]
+    pub changed_calls_only: u64,
+    /// Jobs with a recorded call that was not compared, because the new version may make it outside a replay.
+    #[serde(default)]
+    pub unchecked_calls: u64,
+    /// Jobs whose new run may do more than it lists: it has tested whether it has effects, or records no calls.
+    #[serde(skip)]
+    pub unlisted_calls: u64,
     pub newly_failing: u64,
     pub newly_fixed: u64,
     pub missing: u64,
@@ -351,6 +363,7 @@ impl Summary {
             ("unchecked", "unchecked_rate", counts.unchecked, succeeded),
             ("both_failed", "both_failed_rate", counts.both_failed, compared),
             ("changed", "changed_rate", counts.changed, succeeded),
+            ("changed_calls", "changed_calls_rate", counts.changed_calls, succeeded),
             ("newly_failing", "newly_failing_rate", counts.newly_failing, succeeded + counts.newly_failing),
             ("newly_fixed", "newly_fixed_rate", counts.newly_fixed, all),
             ("missing", "missing_rate", counts.missing, all - counts.only_new),

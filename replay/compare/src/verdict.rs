@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Counts,
+    calls::{describe, is_call_path},
     display::{count, counted},
     limits::{ERROR_RATE, SUMMARY_PATH_COUNT_MAX},
 };
@@ -95,6 +96,10 @@ pub enum ReasonKind {
     NewError,
     /// Results vary, and the inputs by which the jobs are grouped are gone.
     UntestedGroups,
+    /// Jobs would have made other calls.
+    ChangedCalls,
+    /// The keys of an object were a ranking, and are no longer.
+    Reordered,
 }
 
 impl ReasonKind {
@@ -104,6 +109,8 @@ impl ReasonKind {
             | Self::Missing
             | Self::OnlyNewFailing
             | Self::Changed
+            | Self::ChangedCalls
+            | Self::Reordered
             | Self::TestFailed
             | Self::NewlyFixed
             | Self::Subgroup
@@ -211,7 +218,11 @@ impl Verdict {
             (ReasonKind::NewlyFailing, failing, "are newly failing"),
             (ReasonKind::Missing, counts.missing, "have no result from the new version"),
             (ReasonKind::OnlyNewFailing, counts.only_new_failing, only_new),
-            (ReasonKind::Changed, counts.changed - counts.undecided, "have different results"),
+            (
+                ReasonKind::Changed,
+                counts.changed - counts.undecided - counts.changed_calls_only,
+                "have different results",
+            ),
             (ReasonKind::NewlyFixed, fixed, "failed in the old version and succeed in the new one"),
             (ReasonKind::Unjudged, counts.unjudged, "are unjudged"),
             (ReasonKind::Skipped, counts.skipped, "were skipped, because the filter could not be evaluated on them"),
@@ -248,6 +259,20 @@ impl Verdict {
         reason.message = format!("{}: {}", reason.message, quoted.join("; "));
     }
 
+    /// Says how the calls have changed. `paths` has the number of jobs for each path.
+    pub(crate) fn add_calls(&mut self, counts: &Counts, paths: BTreeMap<String, u64>) {
+        let mut paths = Vec::from_iter(paths);
+        paths.sort_by_key(|(_, jobs)| std::cmp::Reverse(*jobs));
+        let all = counted(counts.selected(), "job");
+        for (path, jobs) in paths.iter().take(REASON_COUNT_MAX) {
+            let change = describe(path).unwrap_or_default();
+            self.add(ReasonKind::ChangedCalls, format!("{} of {all} {change}", count(*jobs)));
+        }
+        if let more @ 1.. = paths.len().saturating_sub(REASON_COUNT_MAX) {
+            self.add(ReasonKind::ChangedCalls, format!("calls differ in {}", counted(more as u64, "more path")));
+        }
+    }
+
     /// Adds a reason, and updates the decision.
     pub fn add(&mut self, kind: ReasonKind, message: impl Into<String>) {
         self.insert(Reason { kind, decision: kind.decision(), message: message.into() });
@@ -279,14 +304,18 @@ impl Verdict {
         self.decision = self.reasons.first().map_or(Decision::Pass, |reason| reason.decision);
     }
 
-    /// Leaves differences between results to a score with a limit. Failures and explicit rules still count. The caller
-    /// adds a reason if the limit is not met.
-    pub fn cover_with_score(&mut self, counts: &Counts) {
+    /// Leaves differences between results to a score with a limit, and those between calls if it `covers_calls`. Failures
+    /// and explicit rules still count. The caller adds a reason if the limit is not met.
+    pub fn cover_with_score(&mut self, counts: &Counts, covers_calls: bool) {
         use ReasonKind::{Changed, NewlyFixed, TestFailed, TooFewJobs, TooManyPaths, Unchecked, Unjudgeable};
         for kind in [Changed, NewlyFixed, TestFailed, TooFewJobs, TooManyPaths, Unchecked, Unjudgeable] {
             self.accept(kind);
         }
-        for path in self.paths.iter_mut().filter(|path| path.status > PathStatus::Scored) {
+        if covers_calls {
+            self.accept(ReasonKind::ChangedCalls);
+        }
+        let is_covered = |path: &PathVerdict| covers_calls || !is_call_path(&path.path);
+        for path in self.paths.iter_mut().filter(|path| path.status > PathStatus::Scored && is_covered(path)) {
             if path.path != FAILURE_PATH || counts.newly_failing == 0 {
                 (path.status, path.message) = (PathStatus::Scored, "is judged by the score".to_owned());
             }

@@ -10,8 +10,8 @@ use super::ReleaseOptions;
 use super::status::{record, served_queues, version_in};
 use crate::pipeline::Plan;
 use crate::{
-    Diff, DiffOptions, Manifest, PromoteOptions, Replay, check_replay, evidence_caveats, list_operators,
-    list_promotions, replaced_versions,
+    Blocked, Diff, DiffOptions, Manifest, PromoteOptions, Replay, check_replay, evidence_caveats, list_operators,
+    list_promotions, replaced_versions, safety,
 };
 
 /// What the replay of a queue must show. The fields are as in [`PromoteOptions`].
@@ -27,49 +27,111 @@ pub(super) struct Evidence {
     pub promotion: Promotion,
     /// To be recorded once all queues have passed.
     pub manifest: Option<(Manifest, Replay)>,
+    /// It has side effects, so it relies on the evidence of other queues.
+    pub is_waived: bool,
 }
 
-/// A comparison that allows a promotion.
-struct Passed {
-    diff: Diff,
+/// A replay that was compared for a promotion.
+pub struct Compared {
+    pub diff: Diff,
+    /// Why it does not allow the promotion.
+    pub blocker: Option<Blocked>,
     manifest: Manifest,
 }
 
 /// A version that is about to be released.
-pub(super) struct Candidate<'a> {
-    client: &'a Client,
-    app: &'a AppStatus,
-    version: &'a str,
+pub(super) struct Candidate {
+    pub client: Client,
+    pub app: AppStatus,
+    pub version: String,
+    pub operators: Vec<wire::OperatorStatus>,
+    /// The replays that may be evidence for a single queue.
     replays: Vec<Replay>,
-    /// The newest pipeline replay of this version from each source.
+    /// The pipeline replays that must pass.
     pipelines: Vec<(Replay, Plan)>,
-    /// The pipeline replays that have been compared, by name. `None` if one does not pass.
-    compared: BTreeMap<String, Option<Passed>>,
-    operators: Vec<wire::OperatorStatus>,
+    /// Those that have been compared, by name.
+    pub compared: BTreeMap<String, Compared>,
 }
 
-impl<'a> Candidate<'a> {
+impl Candidate {
+    /// A candidate without replays.
     pub(super) async fn new(
-        client: &'a Client,
+        client: &Client,
         control: &mut Control,
-        app: &'a AppStatus,
-        version: &'a str,
-        progress: ProgressFn<'_>,
+        app: &AppStatus,
+        version: &str,
     ) -> Result<Self, Error> {
-        let replays = Replay::list(control, progress).await?;
-        let operators = list_operators(control).await?;
-        let mut candidate =
-            Self { client, app, version, replays, pipelines: Vec::new(), compared: BTreeMap::new(), operators };
-        candidate.replays.sort_by_key(|it| it.state.number);
-        let queues = served_queues(app, version)?;
+        Ok(Self {
+            client: client.clone(),
+            app: app.clone(),
+            version: version.to_owned(),
+            operators: list_operators(control).await?,
+            replays: Vec::new(),
+            pipelines: Vec::new(),
+            compared: BTreeMap::new(),
+        })
+    }
+
+    /// Adds the replays of single queues, and the newest pipeline replay of this version from each source.
+    pub(super) async fn find_replays(&mut self, control: &mut Control, progress: ProgressFn<'_>) -> Result<(), Error> {
+        self.replays = Replay::list(control, progress).await?;
+        self.replays.sort_by_key(|it| it.state.number);
+        let queues = served_queues(&self.app, &self.version)?;
         let mut newest = BTreeMap::new();
-        for replay in &candidate.replays {
-            if let Some(plan) = Plan::of(replay)?.filter(|plan| candidate.is_tested_by(plan, &queues)) {
+        for replay in &self.replays {
+            if let Some(plan) = Plan::of(replay)?.filter(|plan| self.is_tested_by(plan, &queues)) {
                 newest.insert((plan.shape.source.clone(), plan.shape.circuit.clone()), (replay.clone(), plan));
             }
         }
-        candidate.pipelines = newest.into_values().collect();
-        Ok(candidate)
+        self.pipelines = newest.into_values().collect();
+        Ok(())
+    }
+
+    /// Adds a pipeline replay, and compares it.
+    pub(super) async fn add_pipeline(
+        &mut self,
+        control: &mut Control,
+        (replay, plan): (Replay, Plan),
+        options: &ReleaseOptions,
+        progress: ProgressFn<'_>,
+    ) -> Result<(), Error> {
+        let mut compared = self.compare(control, &replay, options, progress).await?;
+        compared.diff.add_inputs(&self.client).await?;
+        self.compared.insert(replay.spec.name.clone(), compared);
+        self.pipelines.push((replay, plan));
+        Ok(())
+    }
+
+    /// The running workers of a version of the app on one queue.
+    pub(super) fn workers(&self, version: &str, topic: &str) -> impl Iterator<Item = &wire::OperatorRegistration> {
+        let own = safety::running(&self.operators).filter(move |it| it.app == self.app.name && it.version == version);
+        own.filter(move |it| it.app_queues.iter().any(|queue| queue.topic == topic))
+    }
+
+    pub(super) fn is_unsafe(&self, topic: &str) -> bool {
+        self.workers(&self.version, topic).any(safety::is_unsafe)
+    }
+
+    /// The newest pipeline replay that has passed and is evidence for the queue, or why there is none.
+    pub(super) fn pipeline_evidence(&self, topic: &str, options: &ReleaseOptions) -> Result<&Compared, String> {
+        let running = self.pipelines.iter().filter(|(_, plan)| plan.runs_on(topic).is_some());
+        let passed =
+            running.filter_map(|(replay, _)| self.compared.get(&replay.spec.name)).filter(|it| it.blocker.is_none());
+        let mut lack = "it has no replay".to_owned();
+        let mut found = Vec::new();
+        for compared in passed {
+            let source = &compared.diff.replay.spec.source;
+            if source != topic && options.queue_checks.contains_key(topic) {
+                lack = format!(
+                    "its own checks need its own replay, as a pipeline replay uses those of its source {source}"
+                );
+            } else if let Some(reason) = compared.diff.lack_of_evidence(topic, options.check_of(topic).min_jobs) {
+                lack = reason;
+            } else {
+                found.push(compared);
+            }
+        }
+        found.into_iter().max_by_key(|it| it.diff.replay.state.number).ok_or(lack)
     }
 
     /// Whether `plan` replays history on this version. A mix of the app's versions is not what would be released.
@@ -92,15 +154,15 @@ impl<'a> Candidate<'a> {
     pub(super) fn unchecked(&self, queue: &AppQueueStatus) -> Evidence {
         let known = self.operators.iter().filter(|it| it.live).filter_map(|it| it.registration.as_ref());
         let unnamed = known.filter(|it| it.app.is_empty() && it.operator_type == queue.operator_type);
-        let retires: BTreeSet<_> = unnamed.map(|it| it.version.clone()).filter(|it| it != self.version).collect();
+        let retires: BTreeSet<_> = unnamed.map(|it| it.version.clone()).filter(|it| *it != self.version).collect();
         let promotion = Promotion {
             topic: queue.topic.clone(),
             operator_type: queue.operator_type.clone(),
-            version: self.version.to_owned(),
+            version: self.version.clone(),
             retires: Vec::from_iter(retires),
             ..Default::default()
         };
-        Evidence { promotion, manifest: None }
+        Evidence { promotion, manifest: None, is_waived: false }
     }
 
     /// Checks the replays of `queue`. The inner error says what blocks its promotion.
@@ -121,23 +183,18 @@ impl<'a> Candidate<'a> {
             return Ok(Err(reason));
         }
         let own = self.newest_replay(queue);
-        let mut lack = "it has no replay".to_owned();
-        for replay in &pipelines {
-            let Some(Some(passed)) = self.compared.get(&replay.spec.name) else { continue };
-            let source = &replay.spec.source;
-            if source != topic && options.queue_checks.contains_key(topic) {
-                lack = format!(
-                    "its own checks need its own replay, as a pipeline replay uses those of its source {source}"
-                );
-            } else if let Some(reason) = passed.diff.lack_of_evidence(topic, options.check_of(topic).min_jobs) {
-                lack = reason;
-            } else if own.is_none_or(|own| own.state.number < replay.state.number) {
-                return Ok(Ok(self.evidence(control, queue, passed).await?));
-            }
+        let is_newest = |it: &Compared| own.is_none_or(|own| own.state.number < it.diff.replay.state.number);
+        let lack = match self.pipeline_evidence(topic, options) {
+            Ok(passed) if is_newest(passed) => return Ok(Ok(self.evidence(control, queue, passed).await?)),
+            found => found.err().unwrap_or_default(),
+        };
+        if own.is_none() && is_live_on(&self.app, topic) && self.is_unsafe(topic) {
+            progress(Progress::Notice("it is not replay_safe, so its own code is not evaluated".to_owned()));
+            return Ok(Ok(Evidence { is_waived: true, ..self.unchecked(queue) }));
         }
         let waiver = format!("pass --without-replay {topic}");
-        if !has_earlier_results(self.client, self.app, self.version, topic).await? {
-            if is_live_on(self.app, topic) {
+        if !has_earlier_results(&self.client, &self.app, &self.version, topic).await? {
+            if is_live_on(&self.app, topic) {
                 return Ok(Err(format!("it has no earlier results to compare with; {waiver}")));
             }
             progress(Progress::Notice("it is new and has no earlier results, so it needs no replay".to_owned()));
@@ -146,9 +203,10 @@ impl<'a> Candidate<'a> {
         let Some(replay) = own else {
             return Ok(Err(format!("{lack}; run `arqon app replay {}@{}`, or {waiver}", self.app.name, self.version)));
         };
-        Ok(match self.compare(control, replay, options, progress).await? {
-            Ok(passed) => Ok(self.evidence(control, queue, &passed).await?),
-            Err(reason) => Err(reason),
+        let compared = self.compare(control, replay, options, progress).await?;
+        Ok(match compared.refusal() {
+            None => Ok(self.evidence(control, queue, &compared).await?),
+            Some(reason) => Err(reason),
         })
     }
 
@@ -165,9 +223,10 @@ impl<'a> Candidate<'a> {
             let mut reason = format!("the pipeline replay {name} does not pass");
             if !self.compared.contains_key(name) {
                 let compared = self.compare(control, replay, options, progress).await?;
-                self.compared.insert(name.clone(), compared.map_err(|details| reason += &format!(": {details}")).ok());
+                reason.extend(compared.refusal().map(|details| format!(": {details}")));
+                self.compared.insert(name.clone(), compared);
             }
-            if self.compared[name].is_none() {
+            if self.compared[name].blocker.is_some() {
                 return Ok(Some(reason));
             }
         }
@@ -180,38 +239,37 @@ impl<'a> Candidate<'a> {
         replay: &Replay,
         options: &ReleaseOptions,
         progress: ProgressFn<'_>,
-    ) -> Result<Result<Passed, String>, Error> {
+    ) -> Result<Compared, Error> {
         let wire::ReplaySpec { name, source, .. } = &replay.spec;
         let Check { diff, condition, min_jobs } = options.check_of(source).clone();
         let options = PromoteOptions { diff, condition, min_jobs, ..Default::default() };
-        let diff = match check_replay(self.client, control, name, &options, &rolled_back(self.app), progress).await? {
-            Ok(diff) => diff,
-            Err(reason) => {
-                // The suggested condition must not loosen the checks of the other queues.
-                let reason = reason.replace("--if '", &format!("--if '{source}:"));
-                return Ok(Err(format!("{reason} (see `arqon replay diff {name}`)")));
-            }
-        };
-        evidence_caveats(&diff).into_iter().for_each(|warning| progress(Progress::Warning(warning)));
-        let manifest = Manifest { condition: options.condition, ..Manifest::of(self.client, &diff).await? };
-        Ok(Ok(Passed { diff, manifest }))
+        let (diff, blocker) = check_replay(&self.client, control, name, &options, progress).await?;
+        if blocker.is_none() {
+            evidence_caveats(&diff).into_iter().for_each(|warning| progress(Progress::Warning(warning)));
+        }
+        let manifest = Manifest { condition: options.condition, ..Manifest::of(&self.client, &diff).await? };
+        Ok(Compared { diff, blocker, manifest })
     }
 
     async fn evidence(
         &self,
         control: &mut Control,
         queue: &AppQueueStatus,
-        passed: &Passed,
+        passed: &Compared,
     ) -> Result<Evidence, Error> {
         let mut promotion = Promotion { replay: passed.diff.replay.id(), ..self.unchecked(queue).promotion };
-        if !is_live_on(self.app, &queue.topic) {
+        if !is_live_on(&self.app, &queue.topic) {
             let earlier = list_promotions(control, &queue.topic).await?.promotions;
             let replaced = replaced_versions(&passed.diff, &promotion, &earlier);
             promotion.retires.extend(replaced);
             promotion.retires.sort();
             promotion.retires.dedup();
         }
-        Ok(Evidence { promotion, manifest: Some((passed.manifest.clone(), passed.diff.replay.clone())) })
+        Ok(Evidence {
+            promotion,
+            manifest: Some((passed.manifest.clone(), passed.diff.replay.clone())),
+            is_waived: false,
+        })
     }
 
     fn newest_replay(&self, queue: &AppQueueStatus) -> Option<&Replay> {
@@ -226,6 +284,15 @@ impl<'a> Candidate<'a> {
             .filter(|it| it.spec.source == queue.topic && it.spec.version == self.version)
             .filter(|it| it.spec.baseline.is_empty() && !it.spec.is_pipeline() && is_own(&it.spec))
             .max_by_key(|it| it.state.number)
+    }
+}
+
+impl Compared {
+    fn refusal(&self) -> Option<String> {
+        let wire::ReplaySpec { name, source, .. } = &self.diff.replay.spec;
+        // The suggested condition must not loosen the checks of the other queues.
+        let reason = self.blocker.as_ref()?.to_string().replace("--if '", &format!("--if '{source}:"));
+        Some(format!("{reason} (see `arqon replay diff {name}`)"))
     }
 }
 

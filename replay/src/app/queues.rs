@@ -32,9 +32,13 @@ impl ExpectedQueues<'_> {
     ) -> Result<AppStatus, Error> {
         let deadline = Instant::now() + REGISTRATION_TIMEOUT;
         loop {
-            let status = describe(control, app, false, progress).await?;
-            if self.missing(&status).is_empty() || Instant::now() >= deadline {
-                return Ok(status);
+            let status = describe(control, app, false, progress).await;
+            let is_starting = match &status {
+                Ok(status) => self.served(status).is_empty() || !self.missing(status).is_empty(),
+                Err(error) => error.code() == "TARGET_NOT_FOUND",
+            };
+            if !is_starting || Instant::now() >= deadline {
+                return status;
             }
             sleep(RETRY_DELAY).await;
         }
@@ -69,7 +73,7 @@ impl ExpectedQueues<'_> {
         served_queues(app, self.version).into_iter().flatten().map(|queue| queue.topic).collect()
     }
 
-    fn missing(&self, app: &AppStatus) -> Vec<String> {
+    pub(super) fn missing(&self, app: &AppStatus) -> Vec<String> {
         (&self.expected(app) - &self.served(app)).into_iter().filter(|topic| !self.removed.contains(topic)).collect()
     }
 }

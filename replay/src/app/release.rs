@@ -1,294 +1,443 @@
-//! Promotes or undoes a version on all queues of an app.
+//! Takes a version from running workers to live: replay, verdict, canary, promotion (ADR 63).
 //!
-//! As for a single queue, the replays are checked here. The server checks workers, labels, approvals and a canary's limits.
+//! A release has no state of its own. Each run reads the version's phase and its replays, and continues from there.
 
-use std::collections::BTreeMap;
+mod canary;
+
 use std::time::Duration;
 
-use arqon_admin::{Control, Error, Progress, ProgressFn, millis, unconfirmed_warning};
-use arqon_proto::wire::{self, AppChange, AppPhase, AppStatus, Canary, ChangeAppRequest};
-use arqon_sdk::Client;
-use serde_json::{Value, json};
+use arqon_admin::{Connector, Error, Progress, ProgressFn, counted};
+use arqon_compare::Decision;
+use arqon_proto::wire::{AppPhase, AppStatus, AppVersion, AppVersionStatus};
+use tokio::time::{Instant, sleep};
 
-use super::evidence::{Candidate, Check, is_live_on};
-use super::queues::ExpectedQueues;
-use super::status::{document, record, require_known, served_queues, summary, version_in};
-use crate::{CanaryOptions, evidence_warnings};
+use super::evidence::{Candidate, Compared, has_earlier_results};
+use super::promotion::promote_candidate;
+use super::replays::delete_superseded;
+use super::sample::{self, Sample, Sampler};
+use super::status::{describe, has_workers, record, require_known, served_queues, version_in};
+use super::{Change, ReleaseOptions};
+use crate::pipeline::Plan;
+use crate::{CanaryOptions, safety};
 
-/// What a release must show, and what becomes of the version that it replaces.
-#[derive(Clone, Debug, Default)]
-pub struct ReleaseOptions {
-    /// Gives the version only a share of the new pipelines, or changes that share.
-    pub canary: Option<CanaryOptions>,
-    /// For the queues that are not in `queue_checks`.
-    pub check: Check,
-    pub queue_checks: BTreeMap<String, Check>,
-    /// The version's queues that its workers do not declare. A first release needs them all.
-    pub queues: Vec<String>,
-    /// The queues to release without evidence.
-    pub without_replay: Vec<String>,
-    /// The queues that the version may leave without a worker.
-    pub remove: Vec<String>,
-    /// For the first release: the version that has served so far. Defaults to the only other running one.
-    pub replaces: Option<String>,
-    /// How long the replaced version may finish its pipelines. Defaults to 24 hours.
-    pub drain: Option<Duration>,
-    /// How long their jobs may be without workers meanwhile. Defaults to 30 seconds.
-    pub drain_grace: Option<Duration>,
-    /// Checks everything, and changes nothing.
-    pub dry_run: bool,
-}
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the workers of a version may take to opt in to replays, after they have registered.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl ReleaseOptions {
-    pub(super) fn check_of(&self, topic: &str) -> &Check {
-        self.queue_checks.get(topic).unwrap_or(&self.check)
-    }
-
-    fn expected<'a>(&'a self, version: &'a str) -> ExpectedQueues<'a> {
-        ExpectedQueues { version, named: &self.queues, removed: &self.remove }
-    }
-}
-
-/// The outcome of a command that changes an app.
+/// How a version is released.
 #[derive(Clone, Debug)]
-pub struct Change {
-    /// The app afterwards, without job counts.
-    pub status: AppStatus,
-    /// The version that was promoted or undone.
-    pub version: String,
-    /// `false` for a repeat and for a dry run.
-    pub changed: bool,
-    /// The queues that have no worker now.
-    pub unserved: Vec<String>,
-    /// The outcome as a sentence.
-    pub message: String,
-    /// A warning if some nodes have not confirmed the change. It is also logged.
-    pub unconfirmed: Option<String>,
+pub struct ReleaseSettings {
+    /// The checks and the canary.
+    pub promotion: ReleaseOptions,
+    /// The most jobs that are replayed of each pipeline.
+    pub sample: u64,
+    pub baseline: bool,
+    /// The queues that are not run although they may be.
+    pub recorded: Vec<String>,
+    /// Lets an upgrade pass without a replay, if it has no job or no step to run.
+    pub allow_unevaluated: bool,
+    /// Discards the version's replays, and releases it even if it was rolled back or replaced.
+    pub retry: bool,
+    pub canary_timeout: Duration,
+    /// For messages: the command that was run, and its file.
+    pub command: String,
+    pub file: String,
 }
 
-impl Change {
-    fn new(
-        response: tonic::Response<wire::ChangeAppResponse>,
-        message: impl FnOnce(&AppStatus, &str) -> String,
-    ) -> Self {
-        let unconfirmed = unconfirmed_warning(&response);
-        let wire::ChangeAppResponse { app, changed, version, unserved } = response.into_inner();
-        let status = app.unwrap_or_default();
-        let mut message = message(&status, &version);
-        let (live, former): (Vec<_>, Vec<_>) = unserved.iter().cloned().partition(|topic| is_live_on(&status, topic));
-        if !live.is_empty() {
-            message += &format!(
-                "; the live version has no worker on {}, so those jobs wait until you start one",
-                live.join(", ")
-            );
-        }
-        if !former.is_empty() {
-            message += &format!("; new jobs of {} have no worker", former.join(", "));
-        }
-        Self { status, version, changed, unserved, message, unconfirmed }
-    }
-
-    /// As JSON, with the fields of the app.
-    pub fn document(&self) -> Value {
-        let mut document = document(&self.status);
-        document["version"] = json!(self.version);
-        document["changed"] = json!(self.changed);
-        document["unserved"] = json!(self.unserved);
-        document["message"] = json!(self.message);
-        document
+impl ReleaseSettings {
+    fn retry_command(&self) -> String {
+        format!("{}{}", self.command, if self.retry { "" } else { " --retry" })
     }
 }
 
-/// Makes `version` the app's live version or its canary, if every queue's evidence allows it.
-///
-/// # Errors
-/// A queue lacks evidence, an approval or a worker, or the control plane rejects the request. The error names all queues
-/// whose evidence is insufficient.
-pub async fn promote(
-    client: &Client,
-    control: &mut Control,
-    app: &str,
-    version: &str,
-    options: ReleaseOptions,
-    progress: ProgressFn<'_>,
-) -> Result<Change, Error> {
-    let app = options.expected(version).wait(control, app, progress).await?;
-    let name = format!("{}@{version}", app.name);
-    let mut request = request_for(&app.name, version, &options)?;
-    let is_trial = request.change() == AppChange::Canary;
-    let phase = app.versions.iter().map(record).find(|it| it.version == version).map(wire::AppVersion::phase);
-    let prepared = match phase {
-        Some(AppPhase::Canary) => {
-            warn_of_unused_checks(&options, progress);
-            Ok(())
-        }
-        Some(AppPhase::Live) if options.canary.is_some() => {
-            let unserved = app.unserved.clone();
-            let version = version.to_owned();
-            return Ok(Change::new(
-                tonic::Response::new(wire::ChangeAppResponse { app: Some(app), changed: false, version, unserved }),
-                released_text,
-            ));
-        }
-        _ if options.canary.is_some() && !is_trial => {
-            Err(Error::failed("it has no canary to complete; start with a smaller share"))
-        }
-        _ => add_evidence(client, control, &app, &mut request, &options, progress).await,
-    };
-    prepared.map_err(|error| error.at(format!("cannot promote {name}")))?;
-    let response = submit(control, request).await?;
-    if options.dry_run {
-        let response = response.map(|it| wire::ChangeAppResponse { app: Some(app), changed: false, ..it });
-        let passed = Change::new(response, released_text);
-        return Ok(Change { message: format!("{name} passes all checks"), ..passed });
+/// Why a release has ended without making its version live.
+#[derive(Debug)]
+pub struct Stop {
+    pub error: Error,
+    /// What to do, ending in a command. `None`: remove the cause, and run the release again.
+    pub next: Option<String>,
+    /// The version was judged, and is bad.
+    pub has_failed: bool,
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self { error, next: None, has_failed: false }
     }
-    let change = Change::new(response, released_text);
-    if phase == Some(AppPhase::Canary) && !is_trial {
-        for canary in change.status.canaries.iter().filter(|it| it.promotion().version == version) {
-            for warning in evidence_warnings(canary) {
-                progress(about(&canary.promotion().topic, Progress::Warning(warning)));
+}
+
+impl Stop {
+    fn new(reason: impl std::fmt::Display, next: String) -> Self {
+        Self { error: Error::failed(reason), next: Some(next), has_failed: false }
+    }
+}
+
+/// One run of a release.
+pub struct Release<'a> {
+    connect: &'a dyn Connector,
+    progress: ProgressFn<'a>,
+    settings: ReleaseSettings,
+    candidate: Candidate,
+    /// `APP@VERSION`.
+    name: String,
+    /// Another version has served the app's queues.
+    is_upgrade: bool,
+    /// The queues whose code no replay has run.
+    unevaluated: Vec<String>,
+}
+
+fn record_of<'a>(app: &'a AppStatus, version: &str) -> Option<&'a AppVersion> {
+    app.versions.iter().map(record).find(|it| it.version == version)
+}
+
+impl<'a> Release<'a> {
+    /// Reads the state of the app.
+    ///
+    /// # Errors
+    /// The app or its version is unknown, or the cluster is unreachable.
+    pub async fn open(
+        connect: &'a dyn Connector,
+        app: &str,
+        version: &str,
+        settings: ReleaseSettings,
+        progress: ProgressFn<'a>,
+    ) -> Result<Self, Stop> {
+        let mut control = connect.control().await?;
+        let unknown = |error| {
+            let next = format!("start the workers of {app}@{version}, or look up the name with `arqon app list`");
+            Stop { next: Some(next), ..Stop::from(error) }
+        };
+        let status = match settings.promotion.expected(version).wait(&mut control, app, progress).await {
+            Err(error) if error.code() == "TARGET_NOT_FOUND" => return Err(unknown(error)),
+            status => status?,
+        };
+        if record_of(&status, version).is_none() {
+            served_queues(&status, version).map_err(unknown)?;
+        }
+        let candidate = Candidate::new(&connect.client().await?, &mut control, &status, version).await?;
+        let is_upgrade = version_in(&status, AppPhase::Live).is_some();
+        Ok(Self {
+            connect,
+            progress,
+            settings,
+            candidate,
+            name: format!("{app}@{version}"),
+            is_upgrade,
+            unevaluated: Vec::new(),
+        })
+    }
+
+    fn phase(&self) -> AppPhase {
+        record_of(&self.candidate.app, &self.candidate.version).map_or(AppPhase::NotPromoted, AppVersion::phase)
+    }
+
+    /// Whether nothing is left to do.
+    pub fn is_live(&self) -> bool {
+        self.phase() == AppPhase::Live
+    }
+
+    /// The comparisons so far.
+    pub fn reports(&mut self) -> impl Iterator<Item = &mut Compared> {
+        self.candidate.compared.values_mut()
+    }
+
+    fn notify(&self, text: String) {
+        (self.progress)(Progress::Notice(text));
+    }
+
+    fn remedy(&self, setting: &str) -> String {
+        format!("set `{setting}` in {}, and run `{}`", self.settings.file, self.settings.command)
+    }
+
+    fn check_phase(&self, app: &AppStatus, is_retried: bool) -> Result<(), Stop> {
+        let Some(own) = record_of(app, &self.candidate.version).filter(|_| !is_retried) else { return Ok(()) };
+        let name = &self.name;
+        let retry = self.settings.retry_command();
+        if own.rolled_back {
+            let next = format!("release a corrected version, or run `{retry}`");
+            return Err(Stop {
+                has_failed: true,
+                ..Stop::new(format!("{name} was rolled back: {}", own.reason), next)
+            });
+        }
+        if matches!(own.phase(), AppPhase::Draining | AppPhase::Retired) {
+            let reason = format!("{name} was released and has since been replaced");
+            return Err(Stop::new(reason, format!("to make it live again, run `{retry}`")));
+        }
+        Ok(())
+    }
+
+    /// Runs the checks that need no replay, and plans a replay from each queue at which pipelines start.
+    async fn prepare(&mut self) -> Result<(Sampler<'a>, Vec<String>, Vec<Plan>), Stop> {
+        let Candidate { app, version, client, .. } = &self.candidate;
+        self.check_phase(app, self.settings.retry)?;
+        if let Some(other) = version_in(app, AppPhase::Canary).filter(|it| it.version != *version) {
+            let other = format!("{}@{}", app.name, other.version);
+            let next = format!("finish it with `arqon app release {other}`, or run `arqon app undo {other}`");
+            return Err(Stop::new(format!("the canary of {other} is running"), next));
+        }
+        let queues = served_queues(app, version)?;
+        if let missing @ [_, ..] = &self.settings.promotion.expected(version).missing(app)[..] {
+            let reason = format!("{} has no worker on {}", self.name, missing.join(", "));
+            let flags = String::from_iter(missing.iter().map(|queue| format!(" --remove {queue}")));
+            let next = format!("start the missing workers, or run `{}{flags}`", self.settings.command);
+            return Err(Stop::new(reason, next));
+        }
+        require_known(&queues, &self.settings.recorded)?;
+        require_known(&queues, &Vec::from_iter(self.settings.promotion.queue_checks.keys().cloned()))?;
+        let mut sources = Vec::new();
+        for queue in &queues {
+            if has_earlier_results(client, app, version, &queue.topic).await? {
+                sources.push(queue.topic.clone());
             }
         }
-    }
-    Ok(change)
-}
-
-/// The request without its queues.
-fn request_for(app: &str, version: &str, options: &ReleaseOptions) -> Result<ChangeAppRequest, Error> {
-    let canary = options.canary.as_ref().map(|canary| canary.request(None)).transpose()?;
-    let is_trial = canary.as_ref().is_some_and(|canary| canary.share < Canary::SHARE_ALL);
-    if is_trial && options.drain.or(options.drain_grace).is_some() {
-        return Err(Error::invalid_argument(
-            "--drain and --drain-grace apply when a canary is completed; pass them with --canary 100%",
-        ));
-    }
-    let canary = canary.unwrap_or_default();
-    let change = if is_trial { AppChange::Canary } else { AppChange::Promote };
-    Ok(ChangeAppRequest {
-        app: app.to_owned(),
-        version: version.to_owned(),
-        change: change.into(),
-        queues: Vec::new(),
-        removes: options.remove.clone(),
-        replaces: options.replaces.clone(),
-        share: canary.share,
-        limits: canary.limits,
-        score: canary.score,
-        retry: options.canary.as_ref().is_some_and(|canary| canary.retry),
-        drain_ms: options.drain.map(millis),
-        drain_grace_ms: options.drain_grace.map(millis),
-        dry_run: options.dry_run,
-    })
-}
-
-/// Checks the version's queues and adds them to `request`. Manifests imply a promotion, so they are recorded last.
-async fn add_evidence(
-    client: &Client,
-    control: &mut Control,
-    app: &AppStatus,
-    request: &mut ChangeAppRequest,
-    options: &ReleaseOptions,
-    progress: ProgressFn<'_>,
-) -> Result<(), Error> {
-    let version = request.version.clone();
-    let queues = served_queues(app, &version)?;
-    options.expected(&version).check(app)?;
-    require_known(&queues, &options.without_replay)?;
-    let mut candidate = Candidate::new(client, control, app, &version, progress).await?;
-    let checked: Vec<_> = options.queue_checks.keys().filter(|it| !candidate.is_pipeline_source(it)).cloned().collect();
-    require_known(&queues, &checked)?;
-    let is_live = version_in(app, AppPhase::Live).is_some_and(|live| live.version == version);
-    let mut manifests = Vec::new();
-    let mut problems = Vec::new();
-    for queue in &queues {
-        let topic = &queue.topic;
-        let report = |it: Progress| progress(about(topic, it));
-        let mut evidence = candidate.unchecked(queue);
-        if options.without_replay.contains(topic) {
-            report(Progress::Warning("its results are not checked".to_owned()));
-        } else if !(is_live && is_live_on(app, topic)) {
-            match candidate.check(control, queue, options, &report).await.map_err(|error| error.at(topic))? {
-                Ok(checked) => evidence = checked,
-                Err(reason) => problems.push(format!("{topic}: {reason}")),
+        self.is_upgrade |= !sources.is_empty();
+        self.check_declarations()?;
+        let without_replay = queues.into_iter().map(|queue| queue.topic).collect();
+        let options = ReleaseOptions { without_replay, dry_run: true, ..self.first_step() };
+        promote_candidate(&mut self.connect.control().await?, &mut self.candidate, &options, &|_| {}).await?;
+        let sampler = Sampler::new(self.connect, &self.candidate, &self.settings).await?;
+        let mut plans = Vec::new();
+        for source in &sources {
+            if let Sample::Planned(plan) = sampler.plan(source, true).await? {
+                self.require_workers(&plan).await?;
+                plans.push(*plan);
             }
         }
-        request.queues.push(evidence.promotion);
-        manifests.push(evidence.manifest);
+        Ok((sampler, sources, plans))
     }
-    let tried = submit(control, ChangeAppRequest { dry_run: true, ..request.clone() }).await;
-    if !problems.is_empty() {
-        problems.extend(tried.err().map(|error| error.to_string()));
-        return Err(Error::failed(problems.join(". ")));
+
+    fn check_declarations(&self) -> Result<(), Stop> {
+        let Candidate { app, version, .. } = &self.candidate;
+        if self.candidate.operators.is_empty() && self.is_upgrade {
+            return Err(Error::failed(
+                "the token may not list operators, so it is unknown which tasks are replay_safe",
+            )
+            .into());
+        }
+        let live = version_in(app, AppPhase::Live).filter(|_| self.settings.baseline).map(|live| &live.version);
+        let mut workers = Vec::new();
+        for queue in served_queues(app, version)?.iter().filter(|it| !self.settings.recorded.contains(&it.topic)) {
+            workers.extend(self.candidate.workers(version, &queue.topic).cloned());
+            // A baseline runs the live version's code too.
+            for live in live.iter().filter(|_| !self.candidate.is_unsafe(&queue.topic)) {
+                workers.extend(self.candidate.workers(live, &queue.topic).cloned());
+            }
+        }
+        let tasks = safety::undeclared(workers.iter()).join(", ");
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        if !self.is_upgrade {
+            let warning = format!("the next release needs replay_safe for {tasks}; {}", safety::DECLARATION);
+            (self.progress)(Progress::Warning(warning));
+            return Ok(());
+        }
+        let reason = format!("replay_safe is not declared for {tasks}, and a replay would repeat any side effects");
+        let restart = if live.is_some() { "the workers of both versions" } else { "the workers" };
+        Err(Stop::new(
+            reason,
+            format!(
+                "{}, restart {restart} on the current SDK, and run `{}`",
+                safety::DECLARATION,
+                self.settings.command
+            ),
+        ))
     }
-    tried?;
-    let mut recorded = BTreeMap::<String, String>::new();
-    for (promotion, manifest) in request.queues.iter_mut().zip(manifests) {
-        if !options.dry_run
-            && let Some((manifest, replay)) = manifest
-        {
-            promotion.manifest = match recorded.get(&manifest.replay) {
-                Some(position) => position.clone(),
-                None => manifest.record(client, &replay).await?,
+
+    async fn require_workers(&self, plan: &Plan) -> Result<(), Stop> {
+        let deadline = Instant::now() + WORKER_TIMEOUT;
+        loop {
+            let missing = plan.missing_workers(self.connect).await?;
+            let Some((problem, _)) = missing.first().and_then(|sentence| sentence.split_once(';')) else {
+                return Ok(());
             };
-            recorded.insert(manifest.replay, promotion.manifest.clone());
+            if Instant::now() >= deadline {
+                let next = format!("start the workers with `--replays also`, and run `{}`", self.settings.command);
+                return Err(Stop::new(problem, next));
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
-    Ok(())
-}
 
-fn warn_of_unused_checks(options: &ReleaseOptions, progress: ProgressFn<'_>) {
-    if options.check.condition.is_some() || options.check.min_jobs.is_some() || !options.queue_checks.is_empty() {
-        progress(Progress::Warning("the canary is already running, so its replays are not compared again".to_owned()));
+    /// The canary if there is one to run, and otherwise the promotion. Without the checks, which need replays.
+    fn first_step(&self) -> ReleaseOptions {
+        let ReleaseOptions { canary, queues, remove, replaces, drain, .. } = self.settings.promotion.clone();
+        let running = self.candidate.app.canaries.iter().find(|it| it.is_running());
+        let running = running.filter(|_| self.phase() == AppPhase::Canary);
+        let canary = match running {
+            Some(running) => Some(CanaryOptions { share: f64::from(running.share) / 1e6, ..CanaryOptions::default() }),
+            None => canary.filter(|_| self.is_upgrade).map(|it| CanaryOptions { retry: self.settings.retry, ..it }),
+        };
+        let drain = drain.filter(|_| canary.is_none());
+        ReleaseOptions { canary, queues, remove, replaces, drain, ..ReleaseOptions::default() }
     }
-}
 
-/// Aborts the app's canary, or else returns from its live version to the one before. With a `version`, only that is undone.
-///
-/// # Errors
-/// There is nothing to undo, or the control plane is unreachable or rejects the request.
-pub async fn undo(control: &mut Control, app: &str, version: Option<&str>) -> Result<Change, Error> {
-    let version = version.unwrap_or_default().to_owned();
-    let request =
-        ChangeAppRequest { app: app.to_owned(), version, change: AppChange::Undo.into(), ..Default::default() };
-    Ok(Change::new(submit(control, request).await?, |status, version| match version_in(status, AppPhase::Live) {
-        Some(live) => format!("{app}@{version} is undone; {app}@{} is live", live.version),
-        None => format!(
-            "{app}@{version} is undone; no version of {app} is live, so its queues need the workers that served them before"
-        ),
-    }))
-}
-
-/// Deletes the app's releases, so that all its versions take live jobs, except workers that ask only for replays.
-///
-/// # Errors
-/// The control plane is unreachable or rejects the request.
-pub async fn forget(control: &mut Control, app: &str) -> Result<Change, Error> {
-    let request = ChangeAppRequest { app: app.to_owned(), change: AppChange::Forget.into(), ..Default::default() };
-    Ok(Change::new(submit(control, request).await?, |_, _| format!("{app} has no releases")))
-}
-
-async fn submit(
-    control: &mut Control,
-    request: ChangeAppRequest,
-) -> Result<tonic::Response<wire::ChangeAppResponse>, Error> {
-    let request = control.request(request);
-    Ok(control.client().change_app(request).await?)
-}
-
-fn released_text(app: &AppStatus, version: &str) -> String {
-    let mut parts =
-        Vec::from_iter(app.versions.iter().find(|it| record(it).version == version).map(|it| summary(app, it)));
-    if version_in(app, AppPhase::Draining).is_some() {
-        parts.push(format!("keep the old workers until `arqon app status {}` says that they can stop", app.name));
+    /// What the release would do, a line for each step. It changes nothing.
+    ///
+    /// # Errors
+    /// The release would stop before its replays.
+    pub async fn plan(&mut self) -> Result<Vec<String>, Stop> {
+        let (_, _, plans) = Box::pin(self.prepare()).await?;
+        let mut lines = Vec::new();
+        for plan in &plans {
+            lines.push(format!("replay {} of {}", counted(plan.shape.job_count, "job"), plan.shape.source));
+            lines.extend(plan.lines().into_iter().map(|line| format!("  {line}")));
+        }
+        if plans.is_empty() && self.is_upgrade && !self.settings.allow_unevaluated {
+            return Err(self.nothing_evaluated());
+        }
+        lines.extend(
+            self.first_step().canary.map(|it| format!("run a canary on {}% of the new pipelines", it.share * 100.0)),
+        );
+        lines.push(format!("promote {}", self.name));
+        Ok(lines)
     }
-    parts.join("; ")
-}
 
-/// Names the queue in a warning or notice.
-fn about(topic: &str, progress: Progress) -> Progress {
-    match progress {
-        Progress::Warning(text) => Progress::Warning(format!("{topic}: {text}")),
-        Progress::Notice(text) => Progress::Notice(format!("{topic}: {text}")),
-        other => other,
+    fn nothing_evaluated(&self) -> Stop {
+        let cause = "the live version has no results of a task that is replay_safe and not listed as recorded";
+        Stop::new(
+            format!("no step of {} can be evaluated: {cause}", self.name),
+            self.remedy("allow_unevaluated = true"),
+        )
+    }
+
+    /// Replays and compares, until each queue has evidence or cannot have any.
+    ///
+    /// # Errors
+    /// A comparison does not pass, there are too few results, or a check before the replays fails.
+    pub async fn evaluate(&mut self) -> Result<(), Stop> {
+        let (sampler, sources, plans) = Box::pin(self.prepare()).await?;
+        let mut control = self.connect.control().await?;
+        delete_superseded(&mut control, &self.candidate.app, self.progress).await?;
+        sample::delete_obsolete(&mut control, &self.candidate, self.settings.retry, self.progress).await?;
+        for plan in &plans {
+            Box::pin(self.replay(plan)).await?;
+        }
+        self.require_passes()?;
+        for (topic, queue) in &sampler.queues {
+            if self.candidate.pipeline_evidence(topic, &self.settings.promotion).is_ok() {
+                continue;
+            }
+            let mut findings = self.candidate.compared.values().filter_map(|it| it.diff.pipeline.as_deref());
+            let is_skipped = findings.any(|it| it.skipped_queues().any(|skipped| skipped == topic));
+            // The sampled pipelines have not reached it, so it gets jobs of its own.
+            let sample = match queue.not_run.is_none() && !is_skipped && sources.contains(topic) {
+                true => sampler.plan(topic, false).await?,
+                false => Sample::NothingToRun,
+            };
+            match sample {
+                Sample::Planned(plan) if plan.runs_on(topic).is_some() => {
+                    self.require_workers(&plan).await?;
+                    Box::pin(self.replay(&plan)).await?;
+                }
+                Sample::Empty if !self.settings.allow_unevaluated => {
+                    let reason =
+                        format!("the live version has too few results: it has finished no recent job of {topic}");
+                    let remedy = self.remedy(&format!("recorded = [{:?}]", topic.trim_end_matches(".jobs")));
+                    return Err(Stop::new(reason, format!("let it run some jobs or {remedy}")));
+                }
+                _ => self.unevaluated.push(topic.clone()),
+            }
+        }
+        self.require_passes()?;
+        if self.candidate.compared.is_empty() && self.is_upgrade && !self.settings.allow_unevaluated {
+            return Err(self.nothing_evaluated());
+        }
+        Ok(())
+    }
+
+    async fn replay(&mut self, plan: &Plan) -> Result<(), Error> {
+        let options = &self.settings.promotion;
+        let min_jobs = options.check_of(&plan.shape.source).min_jobs.unwrap_or(1);
+        let done = sample::run(self.connect, plan, min_jobs, self.progress).await?;
+        // The warnings are in the report.
+        self.candidate.add_pipeline(&mut self.connect.control().await?, done, options, &|_| {}).await
+    }
+
+    fn require_passes(&self) -> Result<(), Stop> {
+        let blocked = self.candidate.compared.values().filter_map(|it| Some((&it.diff, it.blocker.as_ref()?)));
+        let Some((diff, blocker)) = blocked.max_by_key(|(diff, _)| diff.summary.verdict.decision) else {
+            return Ok(());
+        };
+        let ReleaseSettings { command, file, .. } = &self.settings;
+        let decision = diff.summary.verdict.decision;
+        let accept =
+            blocker.accepted_by.as_ref().map(|it| format!(" (`if = {it:?}` accepts this)")).unwrap_or_default();
+        let mut next = match decision {
+            Decision::Fail => format!(
+                "release a corrected version; or if the change is intended, add a rule or a score to {file}{accept}, and run `{command}`"
+            ),
+            _ if diff.summary.counts.unjudged > 0 => format!(
+                "remove the cause, or list the task under `recorded` in {file}{accept}, and run `{}`",
+                self.settings.retry_command()
+            ),
+            _ => format!(
+                "remove the cause or change {file}{accept}, and replay newer jobs with `{}`",
+                self.settings.retry_command()
+            ),
+        };
+        if self.phase() == AppPhase::Canary {
+            next = format!("its canary is still running, so run `arqon app undo {}` first; then {next}", self.name);
+        }
+        // Without any success, the blocker only says that the minimum number of jobs is not met.
+        let has_successes = diff.summary.counts.both_succeeded() > 0;
+        let cause = match has_successes {
+            true => blocker.reason.replace("--min-jobs", "min_jobs"),
+            false => diff.summary.verdict.to_string(),
+        };
+        let reason = format!("{} is not released: {}: {cause}", self.name, diff.replay.spec.source);
+        Err(Stop { has_failed: decision == Decision::Fail, ..Stop::new(reason, next) })
+    }
+
+    /// Runs the canary, if any, and promotes. Call it after [`Self::evaluate`] has passed.
+    ///
+    /// # Errors
+    /// The canary is rolled back or has too few jobs, or the control plane rejects the promotion.
+    pub async fn promote(&mut self) -> Result<Change, Stop> {
+        let step = self.first_step();
+        if self.phase() == AppPhase::Canary {
+            return Box::pin(self.complete_canary()).await;
+        }
+        let share = step.canary.as_ref().map(|canary| canary.share * 100.0);
+        let ReleaseOptions { check, queue_checks, .. } = self.settings.promotion.clone();
+        let options = ReleaseOptions { check, queue_checks, without_replay: self.unevaluated.clone(), ..step };
+        let mut control = self.connect.control().await?;
+        let change = promote_candidate(&mut control, &mut self.candidate, &options, &|_| {}).await?;
+        let Some(share) = share else { return Ok(change) };
+        self.notify(format!("{} is a canary, and gets {share}% of the new pipelines", self.name));
+        Box::pin(self.complete_canary()).await
+    }
+
+    /// # Errors
+    /// Another release or an undo has replaced the version since its promotion.
+    pub fn require_live(&self, app: &AppStatus) -> Result<(), Stop> {
+        self.check_phase(app, false)
+    }
+
+    /// The queues of an upgrade whose code no replay has run.
+    pub fn unevaluated(&self) -> &[String] {
+        if self.is_upgrade { &self.unevaluated } else { &[] }
+    }
+
+    /// The app's status, once the workers of its replaced versions can stop or `timeout` has passed.
+    ///
+    /// # Errors
+    /// The control plane is unreachable.
+    pub async fn wait_for_drain(&self, timeout: Duration) -> Result<AppStatus, Error> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let status =
+                describe(&mut self.connect.control().await?, &self.candidate.app.name, true, self.progress).await?;
+            let is_busy = |it: &AppVersionStatus| match record(it).phase() {
+                AppPhase::Draining => true,
+                AppPhase::Retired => has_workers(it) && it.can_stop != Some(true),
+                _ => false,
+            };
+            if !status.versions.iter().any(is_busy) || Instant::now() >= deadline {
+                return Ok(status);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 }

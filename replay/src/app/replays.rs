@@ -3,7 +3,7 @@
 use arqon_admin::{Connector, Control, Error, Point, Progress, ProgressFn};
 use arqon_proto::wire::{AppPhase, AppQueueStatus, AppStatus, ReplayChange};
 
-use super::evidence::has_earlier_results;
+use super::evidence::{Candidate, has_earlier_results};
 use super::status::{describe, record, require_known, served_queues, version_in};
 use crate::pipeline::{self, PipelineOptions, PlanOptions, Selection};
 use crate::{Rate, Replay, StartOptions, start, until_done};
@@ -47,8 +47,13 @@ pub async fn replay(
     queues.retain(|queue| !options.skip.contains(&queue.topic));
     delete_superseded(&mut control, &app, progress).await?;
     let live = version_in(&app, AppPhase::Live).map(|live| live.version.clone());
+    let candidate = Candidate::new(&client, &mut control, &app, version).await?;
     let mut replays = Vec::new();
     for queue in queues {
+        if candidate.is_unsafe(&queue.topic) {
+            progress(Progress::Notice(format!("{} is not replay_safe, and is not replayed", queue.topic)));
+            continue;
+        }
         if !has_earlier_results(&client, &app, version, &queue.topic).await? {
             progress(Progress::Notice(format!("{} has no earlier results, and is not replayed", queue.topic)));
             continue;
@@ -95,6 +100,7 @@ async fn replay_pipelines(
             operators: Vec::new(),
             recorded: options.recorded.clone(),
             baseline: options.baseline,
+            only_app: None,
         };
         let one = PipelineOptions { selection, steps, from: options.from, ..Default::default() };
         plans.push(one.plan(connect).await.map_err(|error| error.at(format!("--pipeline {task}")))?);
@@ -123,7 +129,11 @@ fn check_skipped(app: &AppStatus, version: &str, served: &[AppQueueStatus], skip
 
 /// Deletes the replays on which versions were promoted that a later one has replaced. Their manifests remain. With a
 /// replay for each queue and release, an app would otherwise soon reach the tenant's limit.
-async fn delete_superseded(control: &mut Control, app: &AppStatus, progress: ProgressFn<'_>) -> Result<(), Error> {
+pub(super) async fn delete_superseded(
+    control: &mut Control,
+    app: &AppStatus,
+    progress: ProgressFn<'_>,
+) -> Result<(), Error> {
     let retired = app.versions.iter().map(record).filter(|it| it.phase() == AppPhase::Retired && !it.rolled_back);
     let ids: Vec<_> = retired.flat_map(|it| &it.queues).map(|it| it.replay.clone()).collect();
     for replay in Replay::list(control, progress).await? {

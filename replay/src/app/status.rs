@@ -90,7 +90,7 @@ pub(super) fn require_known(queues: &[AppQueueStatus], topics: &[String]) -> Res
     }
 }
 
-fn has_workers(version: &AppVersionStatus) -> bool {
+pub(super) fn has_workers(version: &AppVersionStatus) -> bool {
     version.queues.iter().any(|queue| queue.worker_count > 0)
 }
 
@@ -103,7 +103,7 @@ pub fn summary(app: &AppStatus, version: &AppVersionStatus) -> String {
         sum.map_or_else(|| "jobs".to_owned(), |sum| counted(sum, "job"))
     };
     match record.phase() {
-        AppPhase::NotPromoted => format!("{name} is not promoted; release it with `arqon app promote {name}`"),
+        AppPhase::NotPromoted => format!("{name} is not promoted; release it with `arqon app release {name}`"),
         AppPhase::Live => format!("{name} is live"),
         AppPhase::Canary => {
             let share = app.canaries.iter().find(|it| it.is_running()).map_or(0, |it| it.share);

@@ -8,7 +8,7 @@ use arqon_admin::Error;
 use arqon_compare::{Job, canonical_json};
 use arqon_proto::ArtifactName;
 use arqon_proto::limits::PAYLOAD_SIZE_MAX;
-use arqon_sdk::Event;
+use arqon_sdk::{Client, Event};
 use futures_util::stream::BoxStream;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,9 @@ pub(super) const TRACE_SIZE_MAX: usize = 256 << 20;
 /// The headers that say how to read a payload.
 const ENCODING_HEADERS: [&str; 4] = ["arqonbus-dtype", "arqonbus-shape", "arqonbus-fields", "arqonbus-content"];
 const TRACING_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
+
+/// On the result of a step that is not run, if no result was recorded for its input.
+pub(super) const ASSUMED_HEADER: &str = "arqonbus-assumed";
 
 /// How a step follows from its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -78,6 +81,27 @@ pub struct Case {
 /// The cases of a replay.
 pub type Cases = BoxStream<'static, Result<Case, Error>>;
 
+impl Case {
+    /// Reads the arguments of the recorded side calls, so that the case no longer depends on their topics.
+    pub(crate) async fn copy_arguments(&mut self, client: &Client) -> Result<(), Error> {
+        for result in self.recorded.steps.iter_mut().filter_map(|step| step.result.as_mut()) {
+            crate::calls::copy_arguments(client, result).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What stands for the unknown result of a job that is not run: that of a task which returns nothing.
+pub(super) fn empty_result(job: &Event) -> Event {
+    Event {
+        schema: format!("arqonbus.{}.result.v1", job.topic.trim_end_matches(".jobs")).into(),
+        payload: "null".into(),
+        headers: [(ASSUMED_HEADER.to_owned(), "1".to_owned())].into(),
+        time_ms: job.time_ms,
+        ..Event::default()
+    }
+}
+
 impl Step {
     /// Whether both steps ask the same of the same topic: by [`is_same`], the application's headers, and the members.
     #[must_use]
@@ -88,6 +112,19 @@ impl Step {
             && application_headers(&self.input) == application_headers(&other.input)
             && self.members.as_ref().map(Vec::len) == other.members.as_ref().map(Vec::len)
             && members.zip(other.members.iter().flatten()).all(|(one, other)| is_same(one, other))
+    }
+
+    /// Whether its result is a success without a value.
+    pub(super) fn returns_nothing(&self) -> bool {
+        self.result.as_ref().is_some_and(|result| {
+            matches!(&result.payload[..], b"" | b"null")
+                && result.artifacts().is_empty()
+                && result.outcome().is_success()
+        })
+    }
+
+    pub(super) fn has_assumed_result(&self) -> bool {
+        self.result.as_ref().is_some_and(|result| result.headers.contains_key(ASSUMED_HEADER))
     }
 
     /// Equal for steps that have the same input.
@@ -148,7 +185,7 @@ fn content(event: &Event) -> Content<'_> {
 }
 
 /// An artifact's name says where and when it was uploaded. This keeps only its digest.
-fn without_artifact_positions(text: &str) -> Cow<'_, str> {
+pub(crate) fn without_artifact_positions(text: &str) -> Cow<'_, str> {
     const DIGEST_LENGTH: usize = 64;
     let mut shortened = String::new();
     let mut copied = 0;
@@ -170,7 +207,7 @@ fn attached_digests(event: &Event) -> Vec<[u8; 32]> {
     event.artifacts().into_iter().filter(|name| Some(name) != payload.as_ref()).map(|name| name.digest).collect()
 }
 
-fn application_headers(event: &Event) -> BTreeMap<&str, &str> {
+pub(crate) fn application_headers(event: &Event) -> BTreeMap<&str, &str> {
     let headers = event.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     headers.filter(|(name, _)| !name.starts_with("arqonbus-") && !TRACING_HEADERS.contains(name)).collect()
 }

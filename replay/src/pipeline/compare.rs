@@ -1,17 +1,19 @@
 //! Compares the final results in a pipeline replay's journal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use arqon_admin::{Error, counted, format_time};
 use arqon_compare::{About, Class, Comparison, Job, Jobs, Outcome, ReasonKind, StepReport};
 use arqon_proto::wire::{OperatorStatus, ReplayPhase};
 use arqon_sdk::{Client, Event};
 
+use super::calls::Claim;
 use super::journal::Trials;
 use super::trial::{Final, StepProducer, Trial};
 use super::{Action, Plan};
 use crate::diff::incomplete;
 use crate::inputs::{ExpiredInputs, Input, Inputs};
+use crate::live::{LiveVersions, require_results};
 use crate::original::OriginalsInfo;
 use crate::{Diff, DiffOptions, Replay};
 
@@ -34,6 +36,8 @@ pub(crate) struct StepFindings {
     diverged_count: u64,
     /// The jobs that ran the step on a new version, and succeeded in both runs.
     pub evidence_count: u64,
+    /// The compared jobs that have the step, and did not run it.
+    pub skipped_count: u64,
     /// The ID and version of each operator that produced recorded results.
     pub producers: BTreeSet<(String, String)>,
 }
@@ -91,6 +95,9 @@ impl Findings {
                 step.run_count += 1;
                 step.evidence_count += u64::from(is_evidence);
             }
+            for topic in trial.not_run {
+                self.steps.entry(topic).or_default().skipped_count += 1;
+            }
             for one in trial.producers {
                 self.steps.entry(one.topic).or_default().producers.insert((one.operator_id, one.version));
             }
@@ -112,6 +119,11 @@ impl Findings {
         let mut reports: Vec<_> = self.steps.iter().map(report).collect();
         reports.sort_by_key(|report| report.topic != self.plan.shape.source);
         reports
+    }
+
+    /// The queues whose steps were compared only as calls, because of the plan or because their workers refuse replays.
+    pub(crate) fn skipped_queues(&self) -> impl Iterator<Item = &String> {
+        self.steps.iter().filter(|(_, step)| step.skipped_count > 0 && step.run_count == 0).map(|(topic, _)| topic)
     }
 
     /// The queues with a new version that no compared job ran.
@@ -157,7 +169,7 @@ pub(crate) struct PipelineComparison<'a> {
     pub options: DiffOptions,
     pub operators: Vec<OperatorStatus>,
     pub is_for_promotion: bool,
-    pub rolled_back: &'a [String],
+    pub live: &'a LiveVersions,
 }
 
 /// What the comparison itself does not count.
@@ -171,6 +183,8 @@ struct Tally {
     /// By edge: the jobs whose recorded output it no longer derives.
     edited_counts: BTreeMap<String, usize>,
     expired: ExpiredInputs,
+    /// By queue and explicit job id: the input of the first step that has it.
+    claims: HashMap<(String, String), u64>,
     success_count: u64,
     first_ms: Option<u64>,
     last_ms: Option<u64>,
@@ -197,6 +211,11 @@ impl PipelineComparison<'_> {
         if let Some((scoring, pairs)) = self.options.score.as_ref().zip(pairs) {
             let inputs = Inputs::new(self.client, &self.replay.spec.source, Some(&findings));
             summary.set_score(scoring.run(inputs, pairs).await?);
+        }
+        require_results(&mut summary, tally.originals.not_live_count);
+        let skipped = Vec::from_iter(findings.skipped_queues().map(|topic| topic.trim_end_matches(".jobs"))).join(", ");
+        if let Some(missed) = summary.verdict.could_have_missed.as_mut().filter(|_| !skipped.is_empty()) {
+            *missed += &format!(" The code of {skipped} was not run, so only the calls to it were evaluated.");
         }
         let about = self.about(&findings, &tally);
         if let Some(reason) = &about.incomplete {
@@ -273,12 +292,13 @@ impl PipelineComparison<'_> {
             tally.unaffected_count += 1;
             return false;
         }
-        let is_rolled_back = |one: &StepProducer| {
-            self.rolled_back.contains(&one.version)
-                && plan.runs_on(&one.topic).is_some_and(|(_, version)| version == self.replay.spec.version)
+        let is_reference = |one: &StepProducer| {
+            let producer = (&*one.operator_id, &*one.version);
+            plan.runs_on(&one.topic).is_none_or(|candidate| self.live.is_reference(&one.topic, candidate, producer))
         };
-        if trial.producers.iter().any(is_rolled_back) {
-            tally.originals.rolled_back_count += 1;
+        // The versions of a set are not those of the bus that runs it.
+        if plan.selection.is_some() && !trial.producers.iter().all(is_reference) {
+            tally.originals.not_live_count += 1;
             return false;
         }
         let is_own = plan.selection.is_some() && !trial.ran.iter().any(|topic| findings.is_new_in(trial, topic));
@@ -295,10 +315,17 @@ impl PipelineComparison<'_> {
     ) -> Result<(), Error> {
         let job = trial.job();
         let replay_created_ms = self.replay.state.created_ms;
-        let Some(new) = trial.outcome(self.client, trial.new.as_ref()).await? else {
+        let Some(mut new) = trial.outcome(self.client, trial.new.as_ref()).await? else {
             comparison.put_unreadable(job);
             return Ok(());
         };
+        for Claim { topic, job_id, input_hash } in &trial.claims {
+            if tally.claims.entry((topic.clone(), job_id.clone())).or_insert(*input_hash) != input_hash {
+                new.failure = Some(format!(
+                    "its step in {topic} would not run: an earlier step with other arguments has the job id {job_id:?}"
+                ));
+            }
+        }
         tally.success_count += u64::from(new.failure.is_none());
         comparison.put_new(job, &Outcome { replay_created_ms, ..new }).map_err(Error::failed)?;
         if !findings.has_baseline(trial) {
@@ -314,7 +341,7 @@ impl PipelineComparison<'_> {
         let caveats = [
             (*unaffected_count, "reached no step that this replay runs, and did not count"),
             (originals.own_count, "ran only on the recorded versions; a promotion ignores such jobs"),
-            (originals.rolled_back_count, "had results of a rolled-back version, and did not count"),
+            (originals.not_live_count, "had results of a retired or rolled-back version, and did not count"),
             (originals.baseline_mismatch_count, "had no baseline: the recorded versions did not run all steps again"),
             (
                 if self.options.score.is_none() { *labelled_count } else { 0 },
@@ -323,7 +350,9 @@ impl PipelineComparison<'_> {
         ];
         let caveats = caveats.into_iter().filter(|(count, _)| *count > 0);
         let mut warnings: Vec<_> = caveats.map(|(count, what)| format!("{} {what}", counted(count, "job"))).collect();
-        if findings.plan.selection.is_some() && !findings.untested_queues().is_empty() {
+        // A release replays such queues by themselves.
+        let selection = findings.plan.selection.as_ref();
+        if selection.is_some_and(|it| it.finished_on.is_none()) && !findings.untested_queues().is_empty() {
             warnings.push(format!("no compared job ran the new version of {}", findings.untested_queues().join(", ")));
         }
         for (edge, count) in &tally.edited_counts {

@@ -93,7 +93,7 @@ fn run<'a>(
         let client = connect.client().await?;
         let cases = match (cases, &plan.selection) {
             (Some(cases), _) => cases,
-            (None, Some(selection)) => history(client.clone(), plan.shape.clone(), selection.clone()),
+            (None, Some(selection)) => history(client.clone(), plan.traced_shape(), selection.clone()),
             (None, None) => return Err(lease.lost()),
         };
         let runner = Runner::new(client, plan)?;
@@ -143,7 +143,8 @@ async fn run_cases(
     journal.flush().await
 }
 
-async fn run_case(open: OpenCase<'_>, case: Case) -> Result<Trial, Error> {
+async fn run_case(open: OpenCase<'_>, mut case: Case) -> Result<Trial, Error> {
+    case.copy_arguments(&open.runner.client).await?;
     let new = walk(&open, &case.recorded, Side::New).await?;
     let baseline = match open.runner.plan.has_baseline && new.unjudged.is_none() {
         true => Some(walk(&open, &case.recorded, Side::Baseline).await?),

@@ -79,7 +79,8 @@ struct Cursor {
 
 impl History {
     async fn open(client: Client, shape: Shape, selection: Selection) -> Result<Self, Error> {
-        let Selection { source, ranges, filter, sample, seed, limit_jobs, group } = selection;
+        let tracer = Tracer::new(client, shape, selection.clone())?;
+        let Selection { source, ranges, filter, sample, seed, limit_jobs, .. } = selection;
         let filter = (!filter.is_empty()).then(|| Expression::compile(&filter, ResultType::Bool)).transpose();
         let filter = filter.map_err(|error| Error::invalid_argument(error).at("--filter"))?;
         let spec = wire::ReplaySpec {
@@ -89,7 +90,6 @@ impl History {
             job_count_max: limit_jobs.unwrap_or(0),
             ..Default::default()
         };
-        let tracer = Tracer::new(client, shape, group)?;
         let mut history = Self { tracer, spec, seed, filter, cursors: BinaryHeap::new() };
         for (partition, offset, end) in ranges {
             let remaining_count = history.spec.job_count_max_of(partition).unwrap_or(u64::MAX);

@@ -16,14 +16,21 @@ use crate::results::DTYPE_HEADER;
 /// The schema of an object that has several final results, by the name of their last edge.
 const SCHEMA: &str = "arqonbus.pipeline.v1";
 
+/// Whether the schema only repeats the name of the last step, which a new version may rename or split.
+fn is_default_schema(schema: &str) -> bool {
+    schema.starts_with("arqonbus.") && schema.ends_with(".result.v1")
+}
+
 impl Final {
     pub(super) fn to_event(&self) -> Event {
         self.event.clone().unwrap_or_default().into()
     }
 
     /// Its schema and dtype, which its JSON form does not show.
-    fn format(&self) -> Vec<&String> {
-        self.event.iter().flat_map(|event| [Some(&event.schema), event.headers.get(DTYPE_HEADER)]).flatten().collect()
+    fn format(&self) -> Vec<&str> {
+        let Some(event) = &self.event else { return Vec::new() };
+        let schema = if is_default_schema(&event.schema) { "" } else { &event.schema };
+        [schema].into_iter().chain(event.headers.get(DTYPE_HEADER).map(String::as_str)).collect()
     }
 
     async fn load(&self, client: &Client) -> Result<Option<Outcome>, Error> {
@@ -52,8 +59,10 @@ impl Trial {
     /// The outcome of one of its runs. `None` if that is absent or unreadable.
     pub(super) async fn outcome(&self, client: &Client, run: Option<&Run>) -> Result<Option<Outcome>, Error> {
         let Some(run) = run else { return Ok(None) };
+        let calls = run.calls.clone().unwrap_or_default().load(client).await?;
         if let Some(failure) = self.failure(run) {
-            return Ok(Some(Outcome { failure: Some(failure.clone()), run_us: run.run_us, ..Outcome::default() }));
+            let failure = Some(failure.clone());
+            return Ok(Some(Outcome { failure, run_us: run.run_us, calls, ..Outcome::default() }));
         }
         let mut loaded = Vec::new();
         for one in &run.finals {
@@ -61,12 +70,16 @@ impl Trial {
             loaded.push(outcome);
         }
         let mut outcome = if self.has_one_final(run) { loaded.remove(0) } else { self.combine(run, loaded) };
+        let recorded = self.old.iter().flat_map(|old| &old.finals).find_map(|one| one.event.as_ref());
+        if let Some(old) = recorded.filter(|old| is_default_schema(&old.schema) && is_default_schema(&outcome.schema)) {
+            outcome.schema.clone_from(&old.schema);
+        }
         if self.old.is_none() {
             // Expected values are JSON, also for text and arrays.
             outcome.payload = json_text(&outcome).into();
             outcome.layout = None;
         }
-        Ok(Some(Outcome { run_us: run.run_us, ..outcome }))
+        Ok(Some(Outcome { run_us: run.run_us, calls, ..outcome }))
     }
 
     /// The first failure. A branch that fails in both versions must not hide the other branches, so it does not count.
@@ -128,7 +141,7 @@ fn encode_like(expected: &mut Value, result: &Value) {
     }
 }
 
-fn json_text(outcome: &Outcome) -> String {
+pub(crate) fn json_text(outcome: &Outcome) -> String {
     let text = str::from_utf8(&outcome.payload).ok().filter(|_| outcome.layout.is_none());
     match text.filter(|text| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()) {
         Some(text) => text.to_owned(),
@@ -167,7 +180,7 @@ mod tests {
                 event: None,
                 failure: failing.contains(edge).then(|| edge.into()),
             };
-            Run { finals: vec![end("a"), end("b")], run_us: None }
+            Run { finals: vec![end("a"), end("b")], ..Run::default() }
         };
         for (old, new, expected) in
             [("a", "a", None), ("a", "ab", Some("b")), ("", "a", Some("a")), ("ab", "ab", Some("a"))]

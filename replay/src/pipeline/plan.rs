@@ -13,10 +13,11 @@ use serde::{Deserialize, Serialize};
 use self::versions::Versions;
 use self::workers::Workers;
 use crate::Replay;
+use crate::live::LiveVersions;
 
 /// The reasons not to run a step that has side effects. Plans and sets store them.
 pub(super) const EXCLUSIVE: &str = "exclusive";
-pub(super) const NOT_REPLAY_SAFE: &str = "not replay_safe";
+pub(crate) const NOT_REPLAY_SAFE: &str = "not replay_safe";
 
 /// Which events of the source are cases.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -31,6 +32,12 @@ pub struct Selection {
     pub limit_jobs: Option<u64>,
     /// Preferred where several groups have results.
     pub group: Option<String>,
+    /// Only pipelines that have finished, and that began on this version, or on any if it is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_on: Option<String>,
+    /// Leaves out the jobs that another job has handed over to.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_steps: bool,
 }
 
 /// A pipeline as it was recorded.
@@ -88,6 +95,12 @@ pub struct Plan {
     /// By queue.
     pub steps: BTreeMap<String, Action>,
     pub has_baseline: bool,
+    /// The queues whose tasks the new version no longer has. Leaving their steps out is no missing call.
+    #[serde(default)]
+    pub removed: Vec<String>,
+    /// Only in the replay of a release: a digest of the processes that it tests.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub workers: String,
 }
 
 /// Where the steps of a queue get their results.
@@ -96,7 +109,7 @@ pub struct Plan {
 pub enum Action {
     /// From opted-in workers. In a plan for a set, an empty `version` means that none has started yet.
     Run { operator: String, version: String, baseline: Option<String> },
-    /// From the case, if the input is unchanged.
+    /// From the case. The step's input is compared as a call.
     Recorded { reason: String },
 }
 
@@ -110,6 +123,8 @@ pub struct PlanOptions {
     /// The queues, tasks or operators that are not run.
     pub recorded: Vec<String>,
     pub baseline: bool,
+    /// Runs no step outside the app. It has the queues of the tasks that the new version has removed.
+    pub only_app: Option<Vec<String>>,
 }
 
 /// A version of an operator, which is named by its type or ID.
@@ -150,6 +165,16 @@ impl Plan {
         options: &PlanOptions,
     ) -> Result<Self, Error> {
         let mut workers = Workers::list(connect).await?;
+        if selection.is_some() {
+            // The newest result may be that of a canary, or of a version that was rolled back.
+            let live = LiveVersions::list(&mut connect.control().await?).await?;
+            let candidate = options.app.as_ref().map(|(_, version)| version.as_str());
+            for (topic, queue) in &mut shape.queues {
+                if let Some(version) = live.of(topic, &queue.operator).filter(|it| Some(*it) != candidate) {
+                    version.clone_into(&mut queue.version);
+                }
+            }
+        }
         let versions = Versions::find(&mut workers, &shape, options, selection.is_none()).await?;
         let added = versions.queues_outside(&shape);
         if !added.is_empty() {
@@ -171,7 +196,8 @@ impl Plan {
         }
         let steps = versions.actions(&shape, options)?;
         let app = options.app.as_ref().map(|(name, version)| format!("{name}@{version}")).unwrap_or_default();
-        Ok(Self { shape, selection, app, steps, has_baseline: options.baseline })
+        let removed = versions.removed(&shape, &steps, options);
+        Ok(Self { shape, selection, app, steps, has_baseline: options.baseline, removed, workers: String::new() })
     }
 
     /// The plan that a replay was started with. `None` for a replay of one queue.
@@ -211,6 +237,16 @@ impl Plan {
             missing.extend(workers.why_missing(&topic, &operator).await?);
         }
         Ok(missing)
+    }
+
+    /// The shape, in which each queue says whether it is run.
+    pub(super) fn traced_shape(&self) -> Shape {
+        let mut shape = self.shape.clone();
+        for (topic, queue) in &mut shape.queues {
+            queue.not_run =
+                if let Some(Action::Recorded { reason }) = self.steps.get(topic) { Some(reason.clone()) } else { None };
+        }
+        shape
     }
 
     /// Who runs the steps of `topic` on this side, if they run.

@@ -7,7 +7,7 @@ use arqon_proto::wire;
 use tokio::time::sleep;
 
 use super::plan::{Operator, Plan, Side};
-use crate::Replay;
+use crate::{Replay, list_operators, safety};
 
 /// How long a node may take to learn of a worker that has just registered.
 const REGISTRATION_LAG: Duration = Duration::from_millis(500);
@@ -48,6 +48,9 @@ pub async fn start(
         ..Default::default()
     };
     let mut control = connect.control().await?;
+    let run = Vec::from_iter(plan.steps.keys().filter_map(|topic| plan.runs_on(topic)));
+    let warning = safety::warning(&list_operators(&mut control).await?, &run);
+    warning.into_iter().for_each(|warning| progress(Progress::Warning(warning)));
     let request = control.request(wire::StartReplayRequest { spec: Some(spec), ..Default::default() });
     let replay = Replay::from(control.client().start_replay(request).await?.into_inner());
     for line in plan.lines().into_iter().chain(missing) {

@@ -1,13 +1,14 @@
-//! What the journal keeps of a finished case: its final results, and where the new run left the recorded one.
+//! What the journal keeps of a finished case: its final results and calls, and where the new run left the recorded one.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use arqon_compare::Job;
-use arqon_proto::provenance::HANDOVER_HEADER;
+use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_HEADER};
 use arqon_proto::wire;
 
-use super::plan::{EXCLUSIVE, NOT_REPLAY_SAFE};
+use super::calls::{Claim, Targets, claims};
 use super::{Action, Case, Plan, Step, Trace, Via, is_same};
+use crate::calls::MadeCalls;
 
 /// On the result of a live handover: the microseconds spent on submitting the next steps.
 const HANDOVER_TIME_HEADER: &str = "arqonbus-handover-us";
@@ -45,6 +46,11 @@ pub(super) struct Trial {
     /// The edges that no longer derive their recorded output.
     #[prost(string, repeated, tag = "13")]
     pub edited_edges: Vec<String>,
+    /// The queues whose steps the case has, but which were not run.
+    #[prost(string, repeated, tag = "14")]
+    pub not_run: Vec<String>,
+    #[prost(message, repeated, tag = "15")]
+    pub claims: Vec<Claim>,
 }
 
 /// The end of one run through the pipeline.
@@ -55,6 +61,8 @@ pub(super) struct Run {
     /// The sum over its steps, if all of them are known.
     #[prost(uint64, optional, tag = "2")]
     pub run_us: Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub calls: Option<MadeCalls>,
 }
 
 /// A result or an edge's output that no later step reads.
@@ -96,26 +104,22 @@ impl Trial {
         if trial.unjudged.is_some() {
             return trial;
         }
+        let targets = Targets::new(plan, &case.recorded, new);
+        trial.not_run = targets.not_run.iter().copied().map(str::to_owned).collect();
+        trial.claims = claims(&case.recorded, new);
         let new = Tree::new(plan, new);
         trial.ran = ran.into_iter().map(str::to_owned).collect();
-        trial.new = Some(new.run(|step| step.has_run));
+        trial.new = Some(new.run(&targets, |step| step.has_run));
         if case.is_imported {
             return trial;
         }
         let old = Tree::new(plan, &case.recorded);
         let baseline = baseline.filter(|trace| trace.unjudged.is_none()).map(|trace| Tree::new(plan, trace));
-        let recorded = old.run(is_planned);
-        // A failure or another branch already counts against the new version.
-        if trial.new.as_ref().is_some_and(|run| run.ends_like(&recorded))
-            && let Some(topic) = old.changed_effects(&new)
-        {
-            let reason = format!("calls of {topic} were dropped or repeated, and it has side effects");
-            return Self { new: None, ran: Vec::new(), unjudged: Some(reason), ..trial };
-        }
+        let recorded = old.run(&targets, is_planned);
         // Without an old run time, the comparison uses the baseline's.
         let run_us = recorded.run_us.filter(|_| !plan.has_baseline);
         trial.old = Some(Run { run_us, ..recorded });
-        trial.baseline = baseline.as_ref().map(|tree| tree.run(|step| step.has_run));
+        trial.baseline = baseline.as_ref().map(|tree| tree.run(&targets, |step| step.has_run));
         let producers: BTreeSet<_> = old.steps.iter().filter(|step| is_planned(step)).map(producer_of).collect();
         trial.producers = Vec::from_iter(producers);
         let noisy: HashSet<_> = baseline.iter().flat_map(|tree| old.divergences(tree)).collect();
@@ -130,14 +134,6 @@ impl Trial {
 
     pub(super) fn expected(&self) -> Option<serde_json::Value> {
         serde_json::from_str(self.expected_json.as_ref()?).ok()
-    }
-}
-
-impl Run {
-    /// Whether both have the same branches, and the same ones have failed.
-    fn ends_like(&self, other: &Self) -> bool {
-        let [one, two] = [self, other].map(|run| run.finals.iter().map(|it| (&it.edge, it.failure.is_some())));
-        one.eq(two)
     }
 }
 
@@ -164,6 +160,7 @@ fn producer_of(step: &Step) -> StepProducer {
 /// A trace with the children of each step, in an order that does not depend on which finished first.
 struct Tree<'a> {
     plan: &'a Plan,
+    trace: &'a Trace,
     steps: &'a [Step],
     children: Vec<Vec<usize>>,
 }
@@ -183,7 +180,7 @@ impl<'a> Tree<'a> {
                 children[parent].push(index);
             }
         }
-        Self { plan, steps, children }
+        Self { plan, trace, steps, children }
     }
 
     /// Whether a later step continues from this one's output. An edge that reads a job does not read its result.
@@ -198,7 +195,7 @@ impl<'a> Tree<'a> {
         })
     }
 
-    fn run(&self, is_timed: impl Fn(&Step) -> bool) -> Run {
+    fn run(&self, targets: &Targets<'_>, is_timed: impl Fn(&Step) -> bool) -> Run {
         let fresh = self.steps.iter().filter(|step| step.has_run).filter_map(|step| step.result.as_ref());
         let ended_ms = fresh.map(|result| result.time_ms).max();
         let mut finals = Vec::new();
@@ -216,25 +213,7 @@ impl<'a> Tree<'a> {
             }
         }
         let timed = self.steps.iter().filter(|step| is_timed(step));
-        Run { finals, run_us: timed.map(run_us_of).sum() }
-    }
-
-    /// A queue with side effects that gets an input more or less often in `new`. No final result need show that.
-    fn changed_effects(&self, new: &Self) -> Option<&'a str> {
-        let not_run: HashSet<_> = new.steps.iter().filter(|it| !it.has_run).map(|it| &*it.input.topic).collect();
-        let has_effects = |step: &&Step| match self.plan.steps.get(&*step.input.topic) {
-            Some(Action::Recorded { reason }) => reason == EXCLUSIVE || reason == NOT_REPLAY_SAFE,
-            // Its worker has refused it.
-            Some(Action::Run { .. }) => not_run.contains(&*step.input.topic),
-            None => false,
-        };
-        let mut surplus = BTreeMap::<_, i64>::new();
-        for (steps, count) in [(self.steps, -1), (new.steps, 1)] {
-            for step in steps.iter().filter(has_effects) {
-                *surplus.entry((&*step.input.topic, step.input_hash())).or_default() += count;
-            }
-        }
-        surplus.into_iter().find(|(_, count)| *count != 0).map(|((topic, _), _)| topic)
+        Run { finals, run_us: timed.map(run_us_of).sum(), calls: Some(targets.calls_of(self.trace)) }
     }
 
     /// The steps that have the same input in `other`, and another output. Earlier steps come first.
@@ -268,15 +247,16 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// `ended_ms` is when the last replayed step ended. An edge's replayed output has no append time of its own.
+/// `ended_ms` is when the last replayed step ended. An edge's output or a recorded result has no such time of its own.
 fn final_of(step: &Step, edge: &str, ended_ms: Option<u64>) -> Final {
     let mut event = step.result.as_ref().unwrap_or(&step.input).clone();
     let failure = match step.via {
         Via::FailedEdge(_) => Some(event.job_error().unwrap_or_else(|| format!("the edge {edge} failed"))),
         _ => step.result.as_ref().and_then(|result| result.job_error()),
     };
-    event.time_ms = ended_ms.filter(|_| step.result.is_none()).unwrap_or(event.time_ms);
+    event.time_ms = ended_ms.filter(|_| !step.has_run).unwrap_or(event.time_ms);
     event.cause = None;
+    event.headers.remove(CALLS_HEADER);
     Final { edge: edge.to_owned(), event: Some(event.into()), failure }
 }
 

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use arqon_admin::Error;
-use arqon_proto::provenance::HANDOVER_SCHEMA;
+use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_SCHEMA};
 use arqon_proto::{JOB_ID_HEADER, TopicClass};
 use arqon_sdk::Event;
 use futures_util::future::BoxFuture;
@@ -16,10 +16,11 @@ use futures_util::stream::{FuturesOrdered, StreamExt};
 use uuid::Uuid;
 
 use super::call::Handover;
-use super::case::{STEP_COUNT_MAX, TRACE_SIZE_MAX};
+use super::case::{ASSUMED_HEADER, STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
 use super::plan::{NOT_REPLAY_SAFE, Side};
 use super::runner::OpenCase;
 use super::{Action, Step, Trace, Via};
+use crate::calls::is_generated;
 
 /// On the result of a replayed follow-up that did not read its replayed members. It may have read the live ones.
 pub const MEMBERS_UNREAD_HEADER: &str = "arqonbus-members-unread";
@@ -75,7 +76,9 @@ impl<'a> Recorded<'a> {
         match counterpart.map(|index| &self.steps[index].input) {
             Some(recorded) => {
                 copy_identity(recorded, &mut input);
-                if let Some(id) = recorded.headers.get(JOB_ID_HEADER) {
+                // An id that the application has chosen is an option of the call, which the new version may drop.
+                let is_inherited = |id: &&String| is_generated(id) || matches!(via, Via::Edge(_));
+                if let Some(id) = recorded.headers.get(JOB_ID_HEADER).filter(is_inherited) {
                     input.headers.entry(JOB_ID_HEADER.to_owned()).or_insert_with(|| id.clone());
                 }
             }
@@ -102,6 +105,12 @@ impl<'a> Recorded<'a> {
             by_input
         });
         by_input.get(&visit.step.input_hash())?.iter().copied().find(fits)
+    }
+
+    /// For an input that was not recorded: the counterpart, or else any step of the same queue that has a result.
+    fn similar_to(&self, visit: &Visit) -> Option<usize> {
+        let fits = |step: &Step| step.result.is_some() && step.input.topic == visit.step.input.topic;
+        visit.counterpart.filter(|index| fits(&self.steps[*index])).or_else(|| self.steps.iter().position(fits))
     }
 
     /// What a step handed over to. `None` if a part of that is missing.
@@ -308,15 +317,19 @@ impl Walk<'_> {
             }
             (None, None) => return Ok(()),
         };
-        let Some(index) = self.recorded.with_input_of(visit) else {
-            let cause = match self.recorded.steps.iter().any(|step| step.result.is_some()) {
-                true => format!("the input of {topic} changed"),
-                false => "the job has no recorded results".to_owned(),
-            };
-            return Err(Stop::Unjudged(format!("{cause}, and {topic} is not run ({reason})")));
-        };
-        visit.counterpart = Some(index);
-        visit.step.result = self.recorded.steps[index].result.clone();
+        if let Some(index) = self.recorded.with_input_of(visit) {
+            visit.counterpart = Some(index);
+            visit.step.result = self.recorded.steps[index].result.clone();
+            return Ok(());
+        }
+        if self.recorded.steps.iter().all(|step| step.result.is_none()) {
+            return Err(Stop::Unjudged(format!("the job has no recorded results, and {topic} is not run ({reason})")));
+        }
+        // The rules are not known yet. The comparison decides whether the difference in this call matters.
+        visit.counterpart = self.recorded.similar_to(visit);
+        let recorded = visit.counterpart.and_then(|index| self.recorded.steps[index].result.clone());
+        let result = visit.step.result.insert(recorded.unwrap_or_else(|| empty_result(&visit.step.input)));
+        result.headers.insert(ASSUMED_HEADER.to_owned(), "1".to_owned());
         Ok(())
     }
 
@@ -349,9 +362,14 @@ impl Walk<'_> {
     fn edge_outputs(&self, visit: &Visit) -> Vec<(Via, Event)> {
         let runner = self.case.runner;
         let input = &visit.step.input;
+        // Only a result that no worker has produced lacks a cause.
+        if visit.step.has_assumed_result() && visit.step.result.as_ref().is_some_and(|result| result.cause.is_none()) {
+            return Vec::new();
+        }
         let mut outputs = runner.edges.apply(&input.topic, input);
         if let (Some(result), Some(queue)) = (&visit.step.result, runner.plan.shape.queues.get(&*input.topic)) {
             let mut result = Event { topic: queue.results_topic.as_str().into(), ..result.clone() };
+            result.headers.remove(CALLS_HEADER);
             if let Some(recorded) = visit.counterpart.and_then(|index| self.recorded.steps[index].result.as_ref()) {
                 copy_identity(recorded, &mut result);
             }

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::{Scorer, ScorerError};
 
-const VARIABLES: [&str; 5] = ["id", "input", "result", "artifacts", "expected"];
+const VARIABLES: [&str; 6] = ["id", "input", "result", "artifacts", "calls", "expected"];
 /// The names that other expressions have. Here they are null, instead of an empty event.
 const SHADOWED: [&str; 2] = ["event", "data"];
 
@@ -21,15 +21,19 @@ impl ExpressionScorer {
             let problem = error.to_string().replace("; expressions can use event and data", "");
             invalid(&format!("{problem}; a score can use {}", VARIABLES.join(", ")))
         })?;
-        if compile_without(source, &["result", "artifacts"]).is_ok() {
+        if compile_without(source, &["result", "artifacts", "calls"]).is_ok() {
             return Err(invalid(
-                "the expression does not use result or artifacts, so every version would score the same",
+                "the expression does not use result, artifacts or calls, so every version would score the same",
             ));
         }
         if !has_expected && compile_without(source, &["expected"]).is_err() {
             return Err(invalid("the expression uses expected; pass the file of expected values with --expected"));
         }
         Ok(Self(expression))
+    }
+
+    pub(super) fn uses_calls(source: &str) -> bool {
+        compile_without(source, &["calls"]).is_err()
     }
 
     fn evaluate(&self, sample: &Json) -> Result<f64, String> {

@@ -99,6 +99,9 @@ impl<'a> Table<'a> {
         for record in body {
             columns.iter_mut().zip(&record).for_each(|(column, cell)| column.add(cell));
         }
+        if columns.iter().any(Column::has_decimal_commas) {
+            columns.iter_mut().for_each(Column::prefer_decimal_commas);
+        }
         Self { header, delimiter, columns }
     }
 
@@ -144,6 +147,11 @@ mod tests {
             (',', ["950", "1,234"], json!([950, 1234])),
             (',', ["1,2", "1,234"], json!(["1,2", "1,234"])),
             (',', ["7", "007"], json!(["7", "007"])),
+            (',', ["3.9", "3.10"], json!(["3.9", "3.10"])),
+            (',', ["3.95", "3.10"], json!([3.95, 3.1])),
+            (',', ["12E3", "7"], json!(["12E3", "7"])),
+            (',', ["1.2E+3", "1e-05"], json!([1200.0, 0.00001])),
+            (',', ["7", "89014103211118510720"], json!(["7", "89014103211118510720"])),
             (';', ["1.234,5", "1.234"], json!([1234.5, 1234])),
             (';', ["1\u{a0}234,5", "#WERT!"], json!([1234.5, null])),
             (';', ["0.5", "1.234"], json!([0.5, 1.234])),
@@ -154,6 +162,12 @@ mod tests {
             let rows = rows(&format!("a{delimiter}n\n{body}")).unwrap();
             assert_eq!(rows.iter().map(|(_, row)| row.get("n").cloned()).collect::<Value>(), values);
         }
+    }
+
+    #[test]
+    fn decimal_commas_hold_for_all_columns() {
+        let rows = rows("price;count\n1.200,75;14\n0,25;1.500").unwrap();
+        assert_eq!(Value::from(rows[1].1.clone()), json!({ "price": 0.25, "count": 1500 }));
     }
 
     #[test]

@@ -212,6 +212,7 @@ class Client:
         app: str = "",
         app_queues: Sequence[tuple[str, str]] = (),
         app_topics: str = "",
+        task_options: Sequence[str] = ...,
     ) -> Pending[Presence]:
         """Registers the operator and sends heartbeats for the lifetime of the `Presence`."""
 
@@ -262,6 +263,8 @@ class NewEvent:
     @property
     def key(self) -> bytes:
         """The partitioning key, or empty."""
+    @property
+    def headers(self) -> dict[str, str]: ...
     def as_event(self, topic: str) -> Event:
         """The event as a consumer of `topic` would read it, for tests without a bus."""
 
@@ -605,6 +608,7 @@ class JobResult:
 
         The receipt is a duplicate if a result is already stored. Raises `LeaseLost` once the job has ended.
         """
+    def set_calls(self, header: str) -> None: ...
     def handler_ended(self) -> None:
         """Stops the handler's timeout."""
     def conclude(self, result: NewEvent) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TypeVar
@@ -23,19 +24,38 @@ loop_replay: ContextVar[tuple[tuple[str, str, bool] | None, Callable[[], object]
 scoped_job: ContextVar[Event | None] = ContextVar("arqonbus_scoped_job", default=None)
 """The job of `with job.scope():`."""
 
-_PROCESS_HAS_EFFECTS = os.environ.get("ARQON_JOB_EFFECTS") != "0"
-"""`arqon work` sets the variable for its command."""
+ORIGIN_ATTRIBUTE = "_arqonbus_origin"
+"""On a thread that a handler has started, a `threads.Origin`."""
+
+EFFECTS_VARIABLE = "ARQON_JOB_EFFECTS"
+_process_has_effects = os.environ.get(EFFECTS_VARIABLE) != "0"
+"""`arqon work` sets the variable for its command, and a handler for its subprocesses."""
+
+
+def forbid_effects() -> None:
+    """For the rest of this process, and for its children."""
+    global _process_has_effects
+    _process_has_effects = False
+    os.environ[EFFECTS_VARIABLE] = "0"
+
+
+class WithoutEffects:
+    """Calls `forbid_effects` in the process that unpickles it."""
+
+    def __reduce__(self) -> tuple[Callable[[], None], tuple[()]]:
+        return forbid_effects, ()
 
 
 def replay_of(client: object) -> tuple[str, str, bool] | None:
     """The caller's replay. The client that a handler is given knows it in other threads too."""
     loop = loop_replay.get()
-    return getattr(client, "_replay", None) or current_replay.get() or (loop[0] if loop and loop[1]() else None)
+    replay = getattr(client, "_replay", None) or current_replay.get() or (loop[0] if loop and loop[1]() else None)
+    return replay or getattr(getattr(threading.current_thread(), ORIGIN_ATTRIBUTE, None), "replay", None)
 
 
 def has_effects(client: object = None) -> bool:
     replay = replay_of(client)
-    return _PROCESS_HAS_EFFECTS and (replay is None or replay[2])
+    return _process_has_effects and (replay is None or replay[2])
 
 
 def guarded(change: Pending[T], client: object) -> Pending[T]:

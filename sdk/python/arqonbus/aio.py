@@ -13,7 +13,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, Unpack, overload
 
-from . import _core, arrays, artifacts
+from . import _core, arrays, artifacts, side_calls
 from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
 from ._effects import guarded, loop_replay, require_effects
 from .artifacts import Content, read_in_thread
@@ -46,12 +46,12 @@ from .worker import JobBase, labels_of
 class AsyncDelivery:
     """The pending receipt of a sent event. Get it with `await delivery.wait()`."""
 
-    def __init__(self, core: _core.Delivery) -> None:
+    def __init__(self, core: _core.Delivery | Receipt) -> None:
         self._core = core
 
     async def wait(self) -> _core.Receipt:
         """See `Delivery.wait`."""
-        return await outcome(self._core.receipt())
+        return self._core if isinstance(self._core, Receipt) else await outcome(self._core.receipt())
 
 
 class AsyncSource(ABC, Generic[Item]):
@@ -353,8 +353,13 @@ class AsyncBusClient(
     async def publish(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Receipt:
         """See `BusClient.publish`."""
         event = new_event(payload, **options)
-        receipt = await self._publish_result(topic, event)
-        return receipt or await outcome((await self._producer(topic)).publish(child(self, topic, event)))
+        if receipt := await self._publish_result(topic, event):
+            return receipt
+        if captured := side_calls.capture(self, topic, [event]):
+            return captured[0]
+        receipt = await outcome((await self._producer(topic)).publish(child(self, topic, event)))
+        side_calls.record(self, topic, [event], [receipt])
+        return receipt
 
     async def delete_key(self, topic: str, key: str | bytes) -> list[Receipt]:
         """See `BusClient.delete_key`."""
@@ -364,13 +369,20 @@ class AsyncBusClient(
     async def publish_many(self, topic: str, events: Iterable[Payload | NewEvent]) -> list[Receipt]:
         """See `BusClient.publish_many`."""
         encoded_events = children(self, topic, events)
-        return await outcome((await self._producer(topic)).publish_many(encoded_events))
+        if (receipts := side_calls.capture(self, topic, encoded_events)) is None:
+            receipts = await outcome((await self._producer(topic)).publish_many(encoded_events))
+            side_calls.record(self, topic, encoded_events, receipts)
+        return receipts
 
     async def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncDelivery:
         """See `BusClient.send`."""
         guard_exit()
         event = new_event(payload, **options)
-        return AsyncDelivery(await outcome((await self._producer(topic)).send(child(self, topic, event))))
+        if captured := side_calls.capture(self, topic, [event]):
+            return AsyncDelivery(captured[0])
+        delivery = await outcome((await self._producer(topic)).send(child(self, topic, event)))
+        side_calls.record(self, topic, [event])
+        return AsyncDelivery(delivery)
 
     async def flush(self) -> None:
         """See `BusClient.flush`."""
@@ -432,11 +444,15 @@ class AsyncBusClient(
     async def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncJobHandle:
         """See `BusClient.submit`."""
         event = new_event(payload, **options)
-        return self.job(await outcome((await self._producer(topic)).submit(child(self, topic, event))))
+        if captured := side_calls.capture(self, topic, [event]):
+            return self.job(captured[0])
+        receipt = await outcome((await self._producer(topic)).submit(child(self, topic, event)))
+        side_calls.record(self, topic, [event], [receipt])
+        return self.job(receipt)
 
     def job(self, receipt: Receipt) -> AsyncJobHandle:
         """See `BusClient.job`."""
-        core = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)
+        core = side_calls.job_of(self, self._core, receipt)
         return AsyncJobHandle(core, receipt)
 
     def job_at(self, topic: str, partition: int, offset: int) -> AsyncJobHandle:

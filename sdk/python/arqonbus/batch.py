@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from . import _core, subprocesses, tables
+from . import _core, subprocesses, tables, threads
 from ._effects import current_replay
 from .connection import logger
 from .errors import BusError
@@ -45,6 +45,7 @@ class WorkerLoop:
         self._returned: deque[tuple[int, int]] = deque(maxlen=run.job_count_max * (routes.default.batch_size or 1))
         """If one of these jobs comes back, no other worker was idle. It then waits here, or a busy topic would starve it."""
         subprocesses.install()
+        threads.install()
 
     async def work(self) -> None:
         """Returns once the worker has stopped."""
@@ -173,6 +174,8 @@ class WorkerLoop:
         if replay := executions[0].job.replay:
             bound = object.__new__(type(bus))
             bound.__dict__, bus = bus.__dict__ | {"_replay": replay}, bound
+        else:
+            threads.live_calls += 1
         here, scope = current.set(executions), current_replay.set(replay)
         try:
             if self._is_blocking:

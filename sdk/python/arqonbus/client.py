@@ -9,7 +9,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
-from . import _core, arrays, artifacts
+from . import _core, arrays, artifacts, side_calls
 from ._core import Client, Event, NewEvent, Producer, Receipt, Topic
 from ._effects import guarded, require_effects
 from .artifacts import Content, read_blocking
@@ -59,12 +59,12 @@ def compaction_of(compact: bool, *times: Seconds | None) -> list[float | None] |
 class Delivery:
     """The pending receipt of an event sent with `BusClient.send`."""
 
-    def __init__(self, core: _core.Delivery) -> None:
+    def __init__(self, core: _core.Delivery | Receipt) -> None:
         self._core = core
 
     def wait(self, timeout: float | None = None) -> _core.Receipt:
         """Waits until the event is written and returns its receipt. Raises if the write failed."""
-        return self._core.receipt().wait(timeout)
+        return self._core if isinstance(self._core, Receipt) else self._core.receipt().wait(timeout)
 
 
 class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixin, HistoryMixin):
@@ -200,7 +200,13 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         In an operator's handler, an event published to the results topic becomes the job's result.
         """
         event = new_event(payload, **options)
-        return self._publish_result(topic, event) or self._producer(topic).publish(child(self, topic, event)).wait()
+        if receipt := self._publish_result(topic, event):
+            return receipt
+        if captured := side_calls.capture(self, topic, [event]):
+            return captured[0]
+        receipt = self._producer(topic).publish(child(self, topic, event)).wait()
+        side_calls.record(self, topic, [event], [receipt])
+        return receipt
 
     def delete_key(self, topic: str, key: str | bytes) -> list[Receipt]:
         """Publishes a tombstone to each partition of a compacted topic that has `key`, or else to the usual one.
@@ -216,7 +222,10 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         Once every write has finished, raises the error of the first one that failed.
         """
         encoded_events = children(self, topic, events)
-        return self._producer(topic).publish_many(encoded_events).wait()
+        if (receipts := side_calls.capture(self, topic, encoded_events)) is None:
+            receipts = self._producer(topic).publish_many(encoded_events).wait()
+            side_calls.record(self, topic, encoded_events, receipts)
+        return receipts
 
     def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Delivery:
         """Sends one event without waiting for its receipt. Blocks only while 32 MiB are in flight (backpressure).
@@ -225,7 +234,12 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         killed process can do neither.
         """
         guard_exit()
-        return Delivery(self._producer(topic).send(child(self, topic, new_event(payload, **options))).wait())
+        event = new_event(payload, **options)
+        if captured := side_calls.capture(self, topic, [event]):
+            return Delivery(captured[0])
+        delivery = self._producer(topic).send(child(self, topic, event)).wait()
+        side_calls.record(self, topic, [event])
+        return Delivery(delivery)
 
     def flush(self, timeout: float | None = None) -> None:
         """Waits until every sent event has succeeded or failed. Each `Delivery` reports its own outcome."""
@@ -301,12 +315,16 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
     def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> JobHandle:
         """Submits a job and returns a handle to inspect it, cancel it or get its result. See `JobOptions`."""
-        receipt = self._producer(topic).submit(child(self, topic, new_event(payload, **options))).wait()
+        event = new_event(payload, **options)
+        if captured := side_calls.capture(self, topic, [event]):
+            return self.job(captured[0])
+        receipt = self._producer(topic).submit(child(self, topic, event)).wait()
+        side_calls.record(self, topic, [event], [receipt])
         return self.job(receipt)
 
     def job(self, receipt: Receipt) -> JobHandle:
         """Returns a handle to the job with this receipt."""
-        core = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)
+        core = side_calls.job_of(self, self._core, receipt)
         return JobHandle(core, receipt)
 
     def job_at(self, topic: str, partition: int, offset: int) -> JobHandle:

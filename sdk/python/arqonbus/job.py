@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, cast, overload
 
 from . import _core, arrays, compat, typed, values
+from .call_log import CallLog
 from .connection import logger
 from .errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
 from .event import EventOptions, JobOptions, Payload, Seconds, new_event, result_event, seconds
@@ -162,6 +163,8 @@ class Execution:
     subprocesses: Subprocesses | None = None
     has_returned = False
     """Set on the first job of a call once the handler has ended. Tasks that it created may still have its context."""
+    tests_effects = False
+    """Whether the handler has asked if its job is replayed."""
 
     def __init__(self, run: Run, subscription: Subscription, job: _core.Job, batch_id: int = 0) -> None:
         self.run = run
@@ -194,6 +197,15 @@ class Execution:
         return f"{event.topic}/{event.partition}/{event.offset}"
 
     @property
+    def calls(self) -> CallLog:
+        """Created on first use, since most jobs make no side call."""
+        return cast(CallLog, self.__dict__.get("_calls") or self.__dict__.setdefault("_calls", CallLog()))
+
+    def _record_calls(self) -> None:
+        if "_calls" in self.__dict__:
+            self._job_result.set_calls(self.calls.header(self.tests_effects))
+
+    @property
     def has_timed_out(self) -> bool:
         """Whether the handler has exceeded its timeout."""
         return time.monotonic() > self.deadline
@@ -210,6 +222,9 @@ class Execution:
     def retries_on(self, problem: BaseException) -> bool:
         """Whether the exception fails only this attempt."""
         options = self.subscription.options
+        if self.job.replay and self.calls.problem:
+            # Another attempt could not be evaluated either.
+            return False
         has_retries = self.job.attempt <= options.get("retries", math.inf)
         return has_retries and not self.has_timed_out and isinstance(problem, options.get("retry_on", ()))
 
@@ -224,6 +239,7 @@ class Execution:
         if reason := self.interruption:
             raise JobOver(f"the job {self} has ended: {reason}", "JOB_OVER")
         self._has_published = True
+        self._record_calls()
         try:
             receipt: _core.Receipt = await self._wait(self._job_result.publish(result))
         except LeaseLost as problem:
@@ -249,6 +265,7 @@ class Execution:
             returned = self._raised(returned)
         if self._receipt is None and self._wait is blocking and pause is None and not isinstance(returned, Retry):
             # Publish in the background so that the next job can start.
+            self._record_calls()
             self._job_result.conclude(self._result(returned))
             self.run.leave(self)
             return
@@ -467,6 +484,12 @@ class MessageBase(Reporting):
     def replay(self) -> Replay | None:
         """The replay that this job belongs to, if any."""
         replay = self._core.replay
+        if isinstance(self._execution, Execution):
+            for execution in current.get() or (self._execution,):
+                execution.tests_effects = True
+                if replay and not replay[2]:
+                    # The handler may now skip a side call, which must not count as missing.
+                    execution.calls.is_partial = True
         return None if replay is None else Replay(*replay)
 
     @property

@@ -132,7 +132,7 @@ class JoinBase:
 
     def _outcomes(self, follow_up: MessageBase | JobBase | _core.Event) -> _core.JoinedOutcomes:
         event = follow_up if isinstance(follow_up, _core.Event) else follow_up.event
-        replay = replay_of(self) if isinstance(follow_up, _core.Event) else follow_up.replay
+        replay = replay_of(self) if isinstance(follow_up, _core.Event) else follow_up._core.replay
         return _core.JoinedOutcomes(self._connection.core, event, replay is not None)
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 import os
 import queue
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, SupportsFloat, TypedDict
 
 from .errors import Invalid
@@ -17,7 +17,7 @@ from .event import Seconds, seconds
 SHOWN_GROUP_COUNT = 10
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class Sample:
     """One result to score. JSON is decoded, an array or Series is a list, and a DataFrame is a dict of columns."""
 
@@ -27,6 +27,8 @@ class Sample:
     artifacts: list[Any]
     expected: Any
     """The job's row in the file of expected values, as a dict. `None` without a file."""
+    calls: dict[str, list[Any]] = dataclasses.field(default_factory=dict)
+    """By target, the arguments of the job's calls."""
 
 
 class _Values(list[Any]):

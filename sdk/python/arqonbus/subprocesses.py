@@ -5,7 +5,7 @@ that it keeps for later jobs.
 
 Handlers share a process, so only the call that starts a subprocess shows which job it belongs to. Python has no hook that
 reports the new process, so `install` wraps `subprocess.Popen` (which asyncio uses), `os.system` and `multiprocessing`.
-Outside a handler the wrappers change nothing.
+The wrappers also keep the processes of a replayed job from writing to the bus. Outside a handler they change nothing.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from itertools import count, takewhile
 from typing import Any
 
 from ._core import NewEvent
+from ._effects import EFFECTS_VARIABLE, WithoutEffects, has_effects
 from .connection import logger
 from .handles import HANDOVER_SCHEMA
 from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, Execution, Retry, Stopped, blocking, current
@@ -194,14 +195,14 @@ def _adopt(pid: int, executions: Sequence[Execution], mark: str = "") -> Subproc
     return subprocesses
 
 
-def _with_mark(environment: Any, mark: str) -> dict[bytes, Any]:
+def _with_variable(environment: Any, variable: str, text: str) -> dict[bytes, Any]:
     if environment is None:
         import ctypes
 
         # `os.environ` lacks what `os.putenv` and C code have set.
         entries = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
         environment = dict(entry.partition(b"=")[::2] for entry in takewhile(bool, (entries[i] for i in count())))
-    return {os.fsencode(name): value for name, value in [*environment.items(), (MARK_VARIABLE, mark)]}
+    return {os.fsencode(name): value for name, value in [*environment.items(), (variable, text)]}
 
 
 @cache
@@ -234,8 +235,10 @@ def install() -> None:
         # `preexec_fn` is the seventh parameter. The leader of a session could not change its group.
         has_own_setup = len(arguments) > 6 or options.get("preexec_fn") or options.get("process_group") is not None
         mark = terminal_mark() if executions and len(arguments) <= 6 else ""
+        if not has_effects() and len(arguments) <= 10:  # `env` is the eleventh.
+            options["env"] = _with_variable(options.get("env"), EFFECTS_VARIABLE, "0")
         if mark:
-            options["env"] = _with_mark(options.get("env"), mark)
+            options["env"] = _with_variable(options.get("env"), MARK_VARIABLE, mark)
         elif executions and not has_own_setup:
             # A session keeps orphans together, and keeps signals for the worker's group from them.
             options["start_new_session"] = True
@@ -250,7 +253,7 @@ def install() -> None:
 
     @wraps(plain_system)
     def system(command: Any) -> int:
-        if not _owners():
+        if not _owners() and has_effects():
             return plain_system(command)
         code = subprocess.call(os.fspath(command), shell=True, close_fds=False)
         return -code if code < 0 else code << 8
@@ -258,6 +261,8 @@ def install() -> None:
     @wraps(plain_start)
     def start(process: Any) -> None:
         module = getattr(getattr(process, "_target", None), "__module__", None) or ""
+        if not has_effects():
+            process._arqonbus_replay = WithoutEffects()
         plain_start(process)
         if executions := _owners():
             _adopt(process.pid, () if module.partition(".")[0] in POOL_PACKAGES else executions)

@@ -350,7 +350,8 @@ impl Client {
     #[pyo3(signature = (
         operator_id, operator_type, *, version, stage, hardware_profile, supported_schemas = Vec::new(),
         capabilities = Vec::new(), max_parallel_jobs = 4, max_energy_joules = 0.0, max_runs = 0, instance = String::new(),
-        host = String::new(), app = String::new(), app_queues = Vec::new(), app_topics = String::new()
+        host = String::new(), app = String::new(), app_queues = Vec::new(), app_topics = String::new(),
+        task_options = Vec::new()
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn register_operator(
@@ -370,6 +371,7 @@ impl Client {
         app: String,
         app_queues: Vec<(String, String)>,
         app_topics: String,
+        task_options: Vec<String>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let registration = OperatorRegistration {
@@ -386,6 +388,7 @@ impl Client {
             pid: std::process::id(),
             app,
             app_topics,
+            task_options,
             app_queues: app_queues
                 .into_iter()
                 .map(|(topic, group)| arqon_sdk::wire::AppQueue { topic, group })

@@ -182,6 +182,11 @@ impl NewEvent {
         &self.event.key
     }
 
+    #[getter]
+    fn headers(&self) -> HashMap<String, String> {
+        self.event.headers.iter().cloned().collect()
+    }
+
     /// The event as a consumer of `topic` would read it, for tests without a bus.
     fn as_event(&self, topic: String) -> PyResult<Event> {
         let new = self.event.clone();

@@ -18,6 +18,10 @@ use std::{
     time::Duration,
 };
 
+use arqon_proto::{
+    limits::{HEADER_COUNT_MAX, PAYLOAD_SIZE_MAX, RECORD_SIZE_MAX},
+    provenance::CALLS_HEADER,
+};
 use arqon_sdk::{COMMIT_HEADER, Completed, Error, EventType, NewEvent, Outcome, wire::ErrorCode};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use pyo3::prelude::*;
@@ -43,6 +47,10 @@ const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
 const BATCH_GRACE: Duration = Duration::from_secs(1);
 /// Results that arrive within this time are published together, unless a handler runs out of jobs first.
 const LINGER: Duration = Duration::from_millis(4);
+
+/// The headers and bytes of a result that are left for what the SDK and the bus add.
+const RESERVED_HEADER_COUNT: usize = 4;
+const RESERVED_SIZE: usize = 8 << 10;
 
 /// Publishes the results of one subscription and enforces its job timeout.
 #[pyclass(frozen, module = "arqonbus._core")]
@@ -91,6 +99,8 @@ struct Shared {
     state: Mutex<State>,
     handler: StdMutex<Handler>,
     has_ended: AtomicBool,
+    /// The value of [`CALLS_HEADER`], if the handler has made calls.
+    calls: StdMutex<Option<String>>,
 }
 
 #[derive(Default)]
@@ -229,7 +239,23 @@ impl Shared {
                 }
             }
         }
-        result
+        self.with_calls(result)
+    }
+
+    /// Records the handler's side calls, unless that would make the result invalid.
+    fn with_calls(&self, mut result: NewEvent) -> NewEvent {
+        result.headers.retain(|(name, _)| name != CALLS_HEADER);
+        let headers: usize = result.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let size = headers + result.key.len() + result.payload.len().min(PAYLOAD_SIZE_MAX) + RESERVED_SIZE;
+        if result.headers.len() + RESERVED_HEADER_COUNT >= HEADER_COUNT_MAX || size > RECORD_SIZE_MAX {
+            return result;
+        }
+        let calls = match &*self.calls.lock().unwrap_or_else(PoisonError::into_inner) {
+            None => "{}".to_owned(),
+            Some(calls) if size + calls.len() <= RECORD_SIZE_MAX => calls.clone(),
+            Some(_) => r#"{"problem":"the result has no space for its side calls"}"#.to_owned(),
+        };
+        result.header(CALLS_HEADER, calls)
     }
 
     /// Builds a failed result with a one-line error message.
@@ -391,6 +417,7 @@ impl ResultPublisher {
             state: Mutex::default(),
             handler: StdMutex::new(Handler::Running),
             has_ended: AtomicBool::new(false),
+            calls: StdMutex::default(),
         });
         subscription.add(&job_result);
         Ok(JobResult(ProcessLocal::new(job_result)))
@@ -403,6 +430,11 @@ impl JobResult {
         let shared = self.0.get()?.clone();
         let result = result.result();
         Ok(Pending::uncancellable(async move { shared.publish(result).await }))
+    }
+
+    fn set_calls(&self, header: String) -> PyResult<()> {
+        *self.0.get()?.calls.lock().unwrap_or_else(PoisonError::into_inner) = Some(header);
+        Ok(())
     }
 
     fn handler_ended(&self) -> PyResult<()> {

@@ -75,7 +75,9 @@ def circuit(local_bus: LocalBus, bus: BusClient) -> Iterator[Circuit]:
 
 
 def found(diff: Diff) -> dict[str, int]:
-    return {kind: number for kind, number in diff.counts.items() if number and kind != "jobs"}
+    return {
+        kind: number for kind, number in diff.counts.items() if number and kind not in ("jobs", "changed_calls_only")
+    }
 
 
 def test_only_a_change_that_reaches_the_end_fails(circuit: Circuit) -> None:
@@ -94,8 +96,8 @@ def test_only_a_change_that_reaches_the_end_fails(circuit: Circuit) -> None:
     circuit.serve("a@2", lambda n: n + (n == 30))
     harmless = circuit.replay("a@2")
     assert (harmless.verdict, found(harmless)) == ("pass", {"equal": 6})
-    unknown = circuit.replay("a@2", recorded=circuit["b"])
-    assert (unknown.verdict, found(unknown)) == ("inconclusive", {"equal": 5, "unjudged": 1})
+    called = circuit.replay("a@2", recorded=circuit["b"])
+    assert (called.verdict, found(called)) == ("fail", {"equal": 5, "changed": 1, "changed_calls": 1})
 
     circuit.serve("a@3", lambda n: n - (n == 30))
     harmful = circuit.replay("a@3")
@@ -166,8 +168,8 @@ def test_incomplete_or_ambiguous_history_is_unjudged(circuit: Circuit, bus: BusC
         job.complete({"n": 7})
 
     diff = circuit.replay("a@2")
-    assert (diff.verdict, found(diff)) == ("inconclusive", {"equal": 1, "unjudged": 2})
-    assert "several groups" in str(diff.summary["verdict"]) and "no recorded result" in str(diff.summary["verdict"])
+    assert (diff.verdict, found(diff)) == ("inconclusive", {"equal": 2, "unjudged": 1})
+    assert "several groups" in str(diff.summary["verdict"])
     assert found(circuit.replay("a@2", group="first", filter="2 / data.n == 1")) == {"equal": 1, "unjudged": 1}
     assert found(circuit.replay("a@2", group="first", filter="data.n != 1")) == {"equal": 2}
     with pytest.raises(Invalid, match="has no results"):

@@ -52,12 +52,17 @@ def echo(bus: BusClient, job: JobMessage) -> dict[str, Any]:
     return job.payload
 
 
-def writes(bus: Any, jobs: str, topic: str) -> list[Callable[[], Any]]:
+def side_calls(bus: Any, jobs: str, topic: str) -> list[Callable[[], Any]]:
     return [
         lambda: bus.submit(jobs, {}),
         lambda: bus.publish(topic, {}),
         lambda: bus.publish_many(topic, [{}]),
         lambda: bus.send(topic, {}),
+    ]
+
+
+def writes(bus: Any, jobs: str, topic: str) -> list[Callable[[], Any]]:
+    return [
         lambda: bus.map(jobs, [{}]),
         lambda: bus.submit_join(jobs, [{}], then=jobs),
         lambda: bus.begin_stream(topic, "stream"),
@@ -76,7 +81,10 @@ def writes(bus: Any, jobs: str, topic: str) -> list[Callable[[], Any]]:
 def test_a_handler_cannot_write(bus: BusClient, jobs: str, topic: str, serve: Serve, options: dict[str, int]) -> None:
     def handler(own: BusClient, _: object) -> object:
         with ThreadPoolExecutor() as pool:
-            others: list[Any] = [pool.submit(own.submit, jobs, {}).result, lambda: bus.circuits.delete("any")]
+            for call in *side_calls(own, jobs, topic), *side_calls(bus, jobs, topic):
+                call()
+                pool.submit(call).result()
+        others: list[Any] = [lambda: bus.circuits.delete("any")]
         for write in *writes(own, jobs, topic), *writes(bus, jobs, topic), *others:
             with pytest.raises(Invalid, match="allows no effects"):
                 write()
@@ -86,7 +94,7 @@ def test_a_handler_cannot_write(bus: BusClient, jobs: str, topic: str, serve: Se
     bus.submit(jobs, {})
     serve("2", handler, **options)
     assert results_of(bus, replay(bus, jobs)) == [{"artifact": "kept"}]
-    assert len(list(bus.list_jobs(jobs))) == 1
+    assert (len(list(bus.list_jobs(jobs))), list(bus.consume(topic, stop_at_end=True))) == (1, [])
 
 
 def test_a_handler_may_declare_what_exists(bus: BusClient, jobs: str, topic: str, serve: Serve) -> None:
@@ -128,6 +136,8 @@ def test_a_handler_may_declare_what_exists(bus: BusClient, jobs: str, topic: str
 
 def test_an_async_handler_cannot_write(local_bus: LocalBus, bus: BusClient, jobs: str, topic: str) -> None:
     async def handler(own: AsyncBusClient, job: AsyncJobMessage) -> dict[str, Any]:
+        for call in side_calls(own, jobs, topic):
+            await asyncio.ensure_future(call())
         for write in writes(own, jobs, topic):
             with pytest.raises(Invalid, match="allows no effects"):
                 await asyncio.ensure_future(write())
@@ -145,6 +155,7 @@ def test_an_async_handler_cannot_write(local_bus: LocalBus, bus: BusClient, jobs
 
     bus.submit(jobs, {})
     assert results_of(bus, asyncio.run(main())) == [{}]
+    assert (len(list(bus.list_jobs(jobs))), list(bus.consume(topic, stop_at_end=True))) == (1, [])
 
 
 @pytest.mark.parametrize("effects", [False, True])

@@ -16,8 +16,8 @@ use arqon_proto::{
     lifecycle::check_version,
     limits::{APP_COUNT_MAX, APP_QUEUE_COUNT_MAX, APP_VERSION_COUNT_MAX, DRAINING_COUNT_MAX},
     wire::{
-        App, AppChange, AppPhase, AppVersion, Canary, CanaryPhase, ChangeAppCommand, EndDrainCommand, Promotion,
-        SetCanaryCommand,
+        AlterTopicCommand, App, AppChange, AppPhase, AppVersion, Canary, CanaryPhase, ChangeAppCommand,
+        EndDrainCommand, Promotion, Schedule, ScheduleCommand, SetCanaryCommand, schedule_command,
     },
 };
 use arqon_spine_core::error::{Error, invalid, not_found};
@@ -261,7 +261,38 @@ impl MetadataState {
         self.check_app_version(&command.tenant, earlier)?;
         enter(earlier, AppPhase::Live, command.time_ms);
         roll_back(app, version, &command.reason, command.time_ms);
+        undone.queues.iter().for_each(|queue| self.restore_settings(queue, command));
         Ok(())
+    }
+
+    /// Takes back the limits and the schedule that an undone version has brought to a queue. One that no longer fits the
+    /// queue is left out, because nothing may keep a bad version live.
+    fn restore_settings(&mut self, queue: &Promotion, command: &ChangeAppCommand) {
+        let tenant = &command.tenant;
+        if let Some(topic) = self.topic(tenant, &queue.topic).filter(|_| queue.earlier_limits.is_some()) {
+            _ = self.alter_topic(&AlterTopicCommand {
+                tenant: tenant.clone(),
+                name: queue.topic.clone(),
+                topic_id: topic.id,
+                queue: queue.earlier_limits,
+                ..Default::default()
+            });
+        }
+        let Some(Schedule { name, cron, zone, overlap, catch_up, .. }) = queue.earlier_schedule.clone() else { return };
+        let Some(now) = self.schedule(tenant, &name).filter(|now| now.topic == queue.topic) else { return };
+        let change = match cron.is_empty() {
+            true => schedule_command::Change::Delete(true),
+            false => schedule_command::Change::Set(Schedule { cron, zone, overlap, catch_up, ..now.clone() }),
+        };
+        let topic = queue.topic.clone();
+        let time_ms = command.time_ms;
+        _ = self.change_schedule(ScheduleCommand {
+            tenant: tenant.clone(),
+            name,
+            time_ms,
+            topic,
+            change: Some(change),
+        });
     }
 
     fn abort_app_canary(&mut self, app: &mut App, phase: CanaryPhase, reason: &str, time_ms: u64) {

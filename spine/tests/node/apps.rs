@@ -192,7 +192,7 @@ async fn a_pipeline_finishes_on_its_version_which_can_then_stop() {
     app.client = app.cluster.connect(0, &app.cluster.admin()).await;
     app.submit("a.jobs", NewEvent::new("new")).await;
     app.gets_nothing(A1, LiveJobs::Draining).await;
-    assert!(app.gets_nothing(A3, LiveJobs::NotPromoted).await.contains("`arqon app promote search@3`"));
+    assert!(app.gets_nothing(A3, LiveJobs::NotPromoted).await.contains("`arqon app release search@3`"));
     app.runs(A2, "new").await;
     app.takes(wire::Work { group: "logger".into(), operator_id: String::new(), ..work(B1) }, "second").await;
     app.gets_nothing(B2, LiveJobs::All).await;

@@ -1,4 +1,4 @@
-//! `arqon demo --replay`: evaluates version 2 of the worker by replaying past jobs.
+//! `arqon demo --replay`: releases version 2 of the worker, after replaying past jobs on it.
 //!
 //! Every step is an `arqon` command, printed as a user would type it.
 
@@ -23,7 +23,8 @@ use crate::{Failure, output};
 /// The tolerance for version 2, which rounds an image's noise level to a whole number.
 const RULES: &str = "[[rule]]\nschema = \"arqonbus.genesis.result.*\"\n\
                      tolerance = [{ path = \"seed.noise_sigma\", absolute = 0.5 }]\n";
-const REPLAY: &str = "better";
+const FILE: &str = "arqon-release.toml";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DONE_TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Environment<'a> {
@@ -59,7 +60,8 @@ impl Environment<'_> {
 
     /// As [`Self::run`], for a command that must exit with `code`.
     async fn expect(&self, args: &[&str], code: i32) -> Result<(), Failure> {
-        match self.run(args).await? {
+        let timed_out = |_| Failure::failed(format!("`arqon {}` did not finish within two minutes", args.join(" ")));
+        match timeout(DONE_TIMEOUT, self.run(args)).await.map_err(timed_out)?? {
             found if found == code => Ok(()),
             found => Err(Failure::failed(format!("`arqon {}` exited with {found}, expected {code}", args.join(" ")))),
         }
@@ -78,28 +80,28 @@ pub async fn show(jobs: usize, pictures: Arc<Pictures>, folder: &Path, is_silent
     let controls: Vec<&str> = layout.addresses().iter().map(|node| node.control.as_str()).collect();
     create_topic(&controls.join(","), layout.token()).await?;
     write_shim_token(&cluster, folder)?;
-    std::fs::write(folder.join("compare.toml"), RULES).map_err(Failure::failed)?;
+    let write_file =
+        |rules| std::fs::write(folder.join(FILE), format!("sample = {jobs}\n{rules}")).map_err(Failure::failed);
+    write_file("")?;
 
     let mut roles = Vec::new();
     roles.extend(version(&env, "1", &[], "").await?);
-    env.report(format_args!("started three nodes and version 1 of the worker; publishing {jobs} jobs"))?;
+    env.report("started three nodes and version 1 of the worker")?;
+    env.expect(&["app", "release", "genesis@1", "--queue", JOBS_TOPIC], 0).await?;
+    env.report(format_args!("\npublishing {jobs} jobs"))?;
     publish(&env, 0..jobs, &pictures).await?;
     let versions_before = wait_for_results(&env, jobs).await?;
 
     env.report("\nversion 2 rounds the noise level of each image to a whole number; it receives no live jobs yet")?;
     let candidate = "replays = \"only\"\nreplay_safe = true\n";
     roles.extend(version(&env, "2", &["--noise-digits", "0"], candidate).await?);
-    let replay = ["replay", "start", "--source", JOBS_TOPIC, "--operator", "genesis@2", "--name", REPLAY, "--wait"];
-    let timed_out = |_| Failure::failed("the replay did not finish within two minutes");
-    timeout(DONE_TIMEOUT, env.expect(&replay, 0)).await.map_err(timed_out)??;
-    env.expect(&["replay", "diff", REPLAY], 3).await?;
-    env.expect(&["replay", "promote", REPLAY, "--retire", "1"], 1).await?;
+    env.expect(&["app", "release", "genesis@2"], 3).await?;
     env.report(format_args!(
-        "\na difference of up to 0.5 in the noise level is acceptable, so compare.toml has this rule:\n{}",
+        "\na difference of up to 0.5 in the noise level is acceptable, so {FILE} gets this rule:\n{}",
         RULES.trim_end()
     ))?;
-    let promote = ["replay", "promote", REPLAY, "--retire", "1", "--rules", "compare.toml"];
-    env.expect(&promote, 0).await?;
+    write_file(RULES)?;
+    env.expect(&["app", "release", "genesis@2"], 0).await?;
 
     let more = (jobs / 10).clamp(3, 50);
     publish(&env, jobs..jobs + more, &pictures).await?;
@@ -129,8 +131,22 @@ async fn version(
     let (worker, url) = spawn_worker(env.cluster, &format!("genesis-worker-{version}"), more).await?;
     let path = env.folder.join(format!("shim-{version}.toml"));
     let text = shim_toml(&env.cluster.layout().servers(), &url, version);
-    std::fs::write(&path, format!("{config}{text}")).map_err(Failure::failed)?;
+    std::fs::write(&path, format!("app = \"genesis\"\n{config}{text}")).map_err(Failure::failed)?;
     let shim = spawn_shim(env.cluster, &format!("http-shim-{version}"), &path).await?;
+    let layout = env.cluster.layout();
+    let mut control = connect::Control::connect(&layout.addresses()[0].control, layout.token()).await?;
+    let has_registered = async {
+        loop {
+            let apps = arqon_replay::app::list(&mut control, false, &|_| {}).await.unwrap_or_default();
+            let mut known = apps.iter().flat_map(|app| &app.versions).filter_map(|it| it.record.as_ref());
+            if known.any(|record| record.version == version) {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let timed_out = |_| Failure::failed(format!("version {version} of the worker did not start within two minutes"));
+    timeout(DONE_TIMEOUT, has_registered).await.map_err(timed_out)?;
     Ok([worker, shim])
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use arqon_admin::{Connector, Progress, format_duration};
-use arqon_compare::{Decision, PathStatus, ReasonKind};
+use arqon_compare::ReasonKind;
 use arqon_proto::wire::OperatorRegistration;
 use arqon_replay::eval::Set;
 use arqon_replay::pipeline::{Action, Plan, PlanOptions};
@@ -13,12 +13,13 @@ use arqon_replay::{Diff, DiffOptions, PromoteOptions, list_operators, parse_filt
 use tokio::time::{Instant, sleep};
 
 use super::bus::{Bus, BusArgs};
-use super::report::ReportArgs;
 use super::until_stopped;
 use super::workers::{Workers, command_count};
-use crate::Failure;
+use crate::command::release_file::ReleaseFile;
 use crate::command::replay::{ScoreArgs, exit_for};
+use crate::command::reports::{self, ReportArgs, add_warning, apply_decision};
 use crate::progress::warn;
+use crate::{Failure, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
@@ -56,30 +57,53 @@ pub struct RunArgs {
     /// 'data.changed_rate < 0.01'
     #[arg(long = "if", value_name = "EXPRESSION", value_parser = parse_filter)]
     condition: Option<String>,
+    /// Release file whose rules, score, condition and recorded steps apply where no argument sets them [default:
+    /// arqon-release.toml, if it exists]
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The set need not have these queues.
+    #[arg(skip)]
+    recorded_by_file: Vec<String>,
     #[command(flatten)]
     reports: ReportArgs,
     #[command(flatten)]
     target: BusArgs,
 }
 
-pub(super) async fn run(args: RunArgs) -> Result<(), Failure> {
+pub(super) async fn run(mut args: RunArgs) -> Result<(), Failure> {
     args.reports.clear()?;
-    let options =
-        DiffOptions { score: args.score.scoring_for_set()?, ..DiffOptions::read(args.rules.as_deref(), None)? };
+    let file = ReleaseFile::read(args.file.as_deref())?;
+    let mut score = args.score.scoring_for_set()?;
+    let rules = if args.rules.is_some() { DiffOptions::read(args.rules.as_deref(), None)? } else { file.rules()? };
     let set = Set::open(&args.directory)?;
+    if let Some(from_file) = file.score(Some(&set.shape().source))?.filter(|_| score.is_none()) {
+        score = from_file.scoring_for_set().map_err(|failure| failure.at(file.name()))?;
+    }
+    let options = DiffOptions { score, ..rules };
+    args.recorded_by_file = file.recorded_queues();
     if args.baseline && set.is_imported() {
         return Err(Failure::usage("--baseline needs recorded results; judge an imported set with --score"));
     }
     let is_unscored = options.score.is_none() && !set.is_imported();
     let mut diff = until_stopped(supervise(&args, &set, options)).await?;
-    if let Some(condition) = &args.condition {
-        apply_condition(&mut diff, condition)?;
+    if let Some(condition) = args.condition.as_ref().or(file.condition.as_ref()) {
+        let options = PromoteOptions { condition: Some(condition.clone()), ..PromoteOptions::default() };
+        let blocker = promotion_blocker(&diff, &options)?;
+        apply_decision(&mut diff, blocker, condition);
     }
-    let has_changed = diff.summary.verdict.reasons.iter().any(|reason| reason.kind == ReasonKind::Changed);
+    let has_changed = diff
+        .summary
+        .verdict
+        .reasons
+        .iter()
+        .any(|reason| matches!(reason.kind, ReasonKind::Changed | ReasonKind::ChangedCalls));
     if is_unscored && has_changed && diff.summary.counts.changed > 0 && !args.baseline {
         add_warning(&mut diff, noise_advice(&set));
     }
-    args.reports.write(&diff)?;
+    args.reports.write(&[&diff])?;
+    if args.reports.json {
+        output::ignore_closed(output::json(&reports::document(&diff)))?;
+    }
     exit_for(&diff.summary.verdict)
 }
 
@@ -184,8 +208,13 @@ async fn ready_plan(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, Failur
         operators: args.operators.clone(),
         recorded: args.recorded.clone(),
         baseline: args.baseline,
+        only_app: None,
     };
-    let plan = Plan::new(bus, set.shape().clone(), None, &options).await?;
+    let mut shape = set.shape().clone();
+    for topic in &args.recorded_by_file {
+        shape.queues.entry(topic.clone()).or_default().not_run.get_or_insert_with(|| "listed as recorded".to_owned());
+    }
+    let plan = Plan::new(bus, shape, None, &options).await?;
     let missing = plan.missing_workers(bus).await?;
     if missing.is_empty() { Ok(plan) } else { Err(Failure::failed(missing.join("; "))) }
 }
@@ -208,32 +237,6 @@ fn new_app(set: &Set, live: &[OperatorRegistration]) -> Option<(String, String)>
     let new = live.iter().filter(|it| !it.app.is_empty() && !is_recorded(&it.version));
     let mut apps: BTreeSet<_> = new.map(|it| (it.app.clone(), it.version.clone())).collect();
     apps.pop_first().filter(|_| apps.is_empty())
-}
-
-/// Makes the verdict say what `--if` decides, so that the reports agree with the exit code.
-fn apply_condition(diff: &mut Diff, condition: &str) -> Result<(), Failure> {
-    let options = PromoteOptions { condition: Some(condition.to_owned()), ..PromoteOptions::default() };
-    let blocker = promotion_blocker(diff, &options)?;
-    let verdict = &mut diff.summary.verdict;
-    match (blocker, verdict.decision) {
-        (None, Decision::Pass) => {}
-        (Some(blocker), Decision::Pass) => verdict.add(ReasonKind::Changed, blocker),
-        (Some(blocker), _) => add_warning(diff, format!("--if does not accept this: {blocker}")),
-        (None, _) => {
-            let accepted: Vec<_> = verdict.reasons.drain(..).map(|reason| reason.message).collect();
-            verdict.decision = Decision::Pass;
-            for path in verdict.paths.iter_mut().filter(|path| path.status > PathStatus::Scored) {
-                path.status = PathStatus::Ignored;
-            }
-            add_warning(diff, format!("accepted by --if '{condition}': {}", accepted.join("; ")));
-        }
-    }
-    Ok(())
-}
-
-fn add_warning(diff: &mut Diff, warning: String) {
-    warn(Progress::Warning(warning.clone()));
-    diff.about.warnings.push(warning);
 }
 
 fn noise_advice(set: &Set) -> String {

@@ -63,7 +63,7 @@ impl CanaryArgs {
 }
 
 /// The sign is required, because 1 could mean one percent or all jobs.
-fn parse_percent(text: &str) -> Result<f64, &'static str> {
+pub(crate) fn parse_percent(text: &str) -> Result<f64, &'static str> {
     let percent = text.strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
     Ok(percent.filter(|it| (0.0..=100.0).contains(it)).ok_or("expected a percentage up to 100%, such as 5%")? / 100.0)
 }

@@ -11,7 +11,7 @@ use crate::progress::warn;
 use crate::{Failure, output};
 
 /// The exit code for a comparison that fails.
-pub(super) const EXIT_CODE_DIFFERENCES: u8 = 3;
+pub(crate) const EXIT_CODE_DIFFERENCES: u8 = 3;
 
 /// Arguments of `arqon replay diff`.
 #[derive(Clone, Debug, clap::Args)]

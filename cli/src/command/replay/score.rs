@@ -1,4 +1,5 @@
-//! The scoring arguments of `arqon replay diff` and `promote`. Only these can make a comparison run a command.
+//! The scoring arguments of `arqon replay diff` and `promote`. Only these, and the same settings in a release file, can
+//! make a comparison run a command.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,27 +22,30 @@ const OUTPUT_SIZE_MAX: u64 = 64 << 10;
 /// How to score the results.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ScoreArgs {
-    /// Score each result with a CEL expression over input, result and expected, e.g. 'result.label == expected.label'
+    /// Score each result with a CEL expression over input, result, calls and expected, e.g. 'result.label == expected.label'
     #[arg(long, value_name = "EXPRESSION", group = "scorer", allow_hyphen_values = true)]
-    score: Option<String>,
+    pub(crate) score: Option<String>,
     /// Score each result with a shell command, which reads one JSON object and prints a number, true or false
     #[arg(long, value_name = "COMMAND", group = "scorer")]
-    score_command: Option<String>,
+    pub(crate) score_command: Option<String>,
     /// Time limit for each run of --score-command
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
-    score_timeout: Duration,
+    pub(crate) score_timeout: Duration,
     /// CSV or JSON Lines file of expected values, with the column job_id or id
     #[arg(long, value_name = "FILE", requires = "scorer")]
-    expected: Option<PathBuf>,
+    pub(crate) expected: Option<PathBuf>,
     /// Break the score down by this field of the input, or by expected.COLUMN
     #[arg(long, value_name = "FIELD", requires = "scorer")]
-    score_by: Option<String>,
+    pub(crate) score_by: Option<String>,
     /// Accept changed results if the 95% confidence interval shows that the mean score is not worse by more than X
     #[arg(long, value_name = "X", requires = "scorer", allow_negative_numbers = true)]
-    not_worse_by: Option<f64>,
+    pub(crate) not_worse_by: Option<f64>,
     /// The score is an error or a cost
     #[arg(long, requires = "scorer")]
-    lower_is_better: bool,
+    pub(crate) lower_is_better: bool,
+    /// The command scores the calls too, so --not-worse-by also accepts changed calls
+    #[arg(long, requires = "score_command")]
+    pub(crate) score_calls: bool,
 }
 
 impl ScoreArgs {
@@ -68,8 +72,8 @@ impl ScoreArgs {
             }
             (None, None) => return None,
         };
-        let Self { not_worse_by, lower_is_better, .. } = *self;
-        let settings = ScoreSettings { scorer, by: self.score_by.clone(), not_worse_by, lower_is_better };
+        let Self { not_worse_by, lower_is_better, score_calls: covers_calls, .. } = *self;
+        let settings = ScoreSettings { scorer, by: self.score_by.clone(), not_worse_by, lower_is_better, covers_calls };
         Some((settings, command))
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     FAILURE_PATH, Outcome,
     json::Value,
     limits::{PATH_COUNT_MAX, POSITION_COUNT_MAX},
-    path::Step,
+    path::{self, Step},
 };
 
 /// Numbers are clamped to this, so that sums of their products stay finite.
@@ -281,6 +281,8 @@ pub(crate) struct Observer<'a> {
     maps: &'a Maps,
     columns: &'a BTreeMap<Key, Column>,
     root: PathId,
+    /// Starts the paths inside a call.
+    prefix: String,
     /// The old result and this run's.
     outcomes: [&'a Outcome; 2],
     pub(crate) observations: Observations,
@@ -288,7 +290,14 @@ pub(crate) struct Observer<'a> {
 
 impl<'a> Observer<'a> {
     pub(super) fn new(maps: &'a Maps, columns: &'a BTreeMap<Key, Column>, outcomes: [&'a Outcome; 2]) -> Self {
-        Self { maps, columns, root: PathId::root(&outcomes[0].schema), outcomes, observations: Observations::default() }
+        let root = PathId::root(&outcomes[0].schema);
+        Self { maps, columns, root, prefix: String::new(), outcomes, observations: Observations::default() }
+    }
+
+    /// The differences that follow are inside the call with this prefix.
+    pub(crate) fn enter_call(&mut self, prefix: &str) {
+        self.root = PathId::root(&self.outcomes[0].schema).metadata(prefix);
+        prefix.clone_into(&mut self.prefix);
     }
 
     /// Adds a difference in the payload. `distance` is that of two numbers, if it is known exactly.
@@ -353,7 +362,7 @@ impl<'a> Observer<'a> {
     fn join(&mut self, key: Key, deviation: Deviation, path: impl FnOnce() -> String) -> Option<&mut Observed> {
         let Observations { all, is_truncated } = &mut self.observations;
         let index = all.binary_search_by_key(&key, |(key, _)| *key).unwrap_or_else(|index| {
-            let path = if self.columns.contains_key(&key) { String::new() } else { path() };
+            let path = if self.columns.contains_key(&key) { String::new() } else { path::below(&self.prefix, path()) };
             all.insert(index, (key, Observed { path, ..Observed::default() }));
             *is_truncated |= all.len() > PATH_COUNT_MAX;
             all.truncate(PATH_COUNT_MAX);

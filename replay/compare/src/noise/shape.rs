@@ -9,10 +9,11 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::deviation::label;
 use crate::{
     Outcome,
+    calls::prefix,
     json::{self, Value},
     limits::{LABEL_COUNT_MAX, OPTIONAL_FIELD_COUNT_MAX},
     parsed::Parsed,
-    path::{self, ARTIFACTS_FIELD, Step},
+    path::{self, ARTIFACTS_FIELD, OPTIONS_FIELD, Step},
     rules::{ARTIFACTS_PATH, DTYPE_PATH, SCHEMA_PATH, SHAPE_PATH},
     tagged::{FRAME_FIELD, column_name, element_step, field_step},
 };
@@ -171,6 +172,18 @@ impl<'a> Census<'a> {
         }
         self.job_count += 1;
         let root = PathId::root(&outcome.schema);
+        self.outcome(root, outcome);
+        for call in &outcome.calls.made {
+            let root = root.metadata(&prefix(&call.target));
+            self.outcome(root, &call.arguments);
+            if let Ok(options) = json::read(call.options_text().as_bytes()) {
+                let path = self.maps.child(root, Step::Field(OPTIONS_FIELD)).0;
+                self.maps.descend(path, None, &options, &mut |path, value| self.value(path, value));
+            }
+        }
+    }
+
+    fn outcome(&mut self, root: PathId, outcome: &Outcome) {
         let layout = outcome.layout.iter().flat_map(|one| [(DTYPE_PATH, &one.dtype), (SHAPE_PATH, &one.shape)]);
         for (path, text) in layout.chain([(SCHEMA_PATH, &outcome.schema), (ARTIFACTS_PATH, &outcome.artifacts)]) {
             self.bytes(root.metadata(path), text.as_bytes());

@@ -147,9 +147,17 @@ pub(super) struct RepeatedUuids(BTreeSet<PathId>);
 impl RepeatedUuids {
     pub(super) fn add(&mut self, maps: &Maps, [old, baseline]: &[Parsed<'_>; 2]) {
         let root = PathId::root(&old.outcome.schema);
-        let old = uuids(maps, root, old);
+        let all_uuids = |result: &Parsed<'_>| {
+            let mut found = uuids(maps, root, result);
+            for call in &result.outcome.calls.made {
+                let [arguments, _] = Parsed::pair(&call.arguments, &call.arguments);
+                found.extend(uuids(maps, root.metadata(&crate::calls::prefix(&call.target)), &arguments));
+            }
+            found
+        };
+        let old = all_uuids(old);
         if !old.is_empty() && self.0.len() <= REPEATED_PATH_COUNT_MAX {
-            self.0.extend(old.intersection(&uuids(maps, root, baseline)).map(|(path, _)| *path));
+            self.0.extend(old.intersection(&all_uuids(baseline)).map(|(path, _)| *path));
         }
     }
 

@@ -45,13 +45,13 @@ impl Source<'_> {
     }
 }
 
-pub(super) fn parse(text: &str, file: &str) -> Result<Vec<Rule>, RulesError> {
+pub(super) fn parse(text: &str, file: &str, keys: &'static [&'static str]) -> Result<Vec<Rule>, RulesError> {
     let source = Source { text: text.strip_prefix('\u{feff}').unwrap_or(text), file };
     let document = DeTable::parse(source.text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         source.error(at, "", error.message())
     })?;
-    let top = Table::new(source, "", 0, document.get_ref(), &["rule"])?;
+    let top = Table::new(source, "", 0, document.get_ref(), keys)?;
     let mut rules: Vec<Rule> = Vec::new();
     for table in top.tables("rule", &RULE_KEYS)? {
         let rule = rule(&table)?;
@@ -257,13 +257,13 @@ exact = true
 
     #[test]
     fn parses_files_with_any_line_ending_or_a_bom() {
-        let rules = parse(FULL_EXAMPLE, "rules.toml").unwrap();
+        let rules = parse(FULL_EXAMPLE, "rules.toml", &["rule"]).unwrap();
         assert_eq!(rules.len(), 2);
         assert!(rules[0].ignores_schema && rules[1].is_exact);
         assert_eq!(rules[0].entries[3].setting, Setting::Keyed(vec!["product".into(), "id".into()]));
         assert_eq!(rules[0].entries[5].setting, Setting::Tolerance(Tolerance { absolute: 0.0, relative: 1e-9 }));
-        assert_eq!(parse(&format!("\u{feff}{}", FULL_EXAMPLE.replace('\n', "\r\n")), "").unwrap(), rules);
-        assert_eq!(parse("", "").unwrap(), []);
+        assert_eq!(parse(&format!("\u{feff}{}", FULL_EXAMPLE.replace('\n', "\r\n")), "", &["rule"]).unwrap(), rules);
+        assert_eq!(parse("", "", &["rule"]).unwrap(), []);
     }
 
     #[test]
@@ -293,7 +293,7 @@ exact = true
             (rule("bits = [{ path = \"a\", at_most = 1.5 }]"), &["r.toml:3:33: rule.bits.at_most: ", "0 to 1"]),
             (rule("bits = [{ path = \"a\", most = 1 }]"), &["r.toml:3:23: rule.bits.most: ", "at_most"]),
         ] {
-            let error = parse(&text, "r.toml").unwrap_err().to_string();
+            let error = parse(&text, "r.toml", &["rule"]).unwrap_err().to_string();
             assert!(parts.iter().all(|part| error.contains(part)), "{error} should have {parts:?}");
         }
     }

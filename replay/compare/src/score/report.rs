@@ -77,6 +77,10 @@ fn counts(score: &Score) -> String {
     let mut parts = vec![format!("{} better, {} worse", counted(score.better, "job"), count(score.worse))];
     parts.extend((score.unjudged > 0).then(|| format!("{} unjudged", count(score.unjudged))));
     parts.extend((score.unlabelled > 0).then(|| format!("{} without an expected value", count(score.unlabelled))));
+    parts.extend(
+        (score.failed > 0).then(|| format!("{} left out of the means because they failed", count(score.failed))),
+    );
+    parts.extend((score.assumed > 0).then(|| format!("{} left out after a changed call", count(score.assumed))));
     let direction = if score.settings.lower_is_better { "lower" } else { "higher" };
     let required = score.settings.not_worse_by.map(|margin| format!("; required: not worse by more than {margin}"));
     format!("{}; {direction} is better{}", parts.join(", "), required.unwrap_or_default())

@@ -33,7 +33,7 @@ fn flaky_failures_excuse_only_their_own_kind() {
         ("the worker answered 503", "the worker answered 500", 8, Fail, Some("the worker answered 500")),
     ] {
         let mut summary = flaky(usual, new, count);
-        summary.verdict.cover_with_score(&summary.counts);
+        summary.verdict.cover_with_score(&summary.counts, false);
         assert_eq!(summary.verdict.decision, decision, "{new}: {}", summary.verdict);
         let found = summary.new_errors.first().map(|error| (&*error.kind, error.jobs, error.example));
         assert_eq!(found, kind.map(|kind| (kind, count, job(7))), "{new}");
@@ -57,7 +57,7 @@ fn unjudged_jobs_prevent_a_pass_even_with_a_score() {
     (0..4).for_each(|offset| comparison.put_new(job(offset), &succeeded("1")).unwrap());
     (0..4).for_each(|offset| comparison.put_old(job(offset), &succeeded("1")).unwrap());
     let mut summary = comparison.finish().unwrap();
-    summary.verdict.cover_with_score(&summary.counts);
+    summary.verdict.cover_with_score(&summary.counts, false);
     assert_eq!(summary.verdict.to_string(), "verdict inconclusive: 3 of 4 jobs are unjudged: b (2 jobs); a (1 job)");
     assert!(summary.figures().contains(&("equal_rate", 0.25)));
 }

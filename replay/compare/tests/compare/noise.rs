@@ -83,7 +83,7 @@ fn free_text_needs_a_rule_or_a_score() {
     for (index, outcome) in outcomes.into_iter().enumerate() {
         let mut summary = replayed(200, |number, run| outcome(number, format!("text {}", random(number, run))));
         assert_eq!(kinds(&summary).first(), Some(&ReasonKind::Unjudgeable), "{index}");
-        summary.verdict.cover_with_score(&summary.counts);
+        summary.verdict.cover_with_score(&summary.counts, false);
         assert_eq!((summary.verdict.decision, summary.verdict.paths[0].status), (Decision::Pass, PathStatus::Scored));
     }
 }
@@ -169,7 +169,7 @@ fn intermittent_failures_are_counted_and_tested() {
     assert_eq!((kinds(&same), same.counts.newly_failing, same.noise.failing_once), (vec![], 4, 8));
     for (mut summary, expected) in [(flaky(400, 40), Decision::Fail), (flaky(20, 0), Decision::Inconclusive)] {
         assert_eq!(summary.verdict.decision, expected);
-        summary.verdict.cover_with_score(&summary.counts);
+        summary.verdict.cover_with_score(&summary.counts, false);
         assert_eq!(summary.verdict.decision, expected, "a score does not cover failures");
     }
 }

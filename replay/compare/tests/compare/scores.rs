@@ -10,7 +10,13 @@ const MARKUP: &str = "<b>|\u{1b}";
 
 /// Each kind of job is a count, with the old and the new score.
 fn scored(not_worse_by: Option<f64>, lower_is_better: bool, kinds: &[(usize, [f64; 2])]) -> Score {
-    let settings = ScoreSettings { scorer: MARKUP.into(), by: Some(MARKUP.into()), not_worse_by, lower_is_better };
+    let settings = ScoreSettings {
+        scorer: MARKUP.into(),
+        by: Some(MARKUP.into()),
+        not_worse_by,
+        lower_is_better,
+        covers_calls: false,
+    };
     let mut all = Scores::new(settings, None);
     let results = &[MARKUP; 2].map(succeeded);
     for (scores, offset) in kinds.iter().flat_map(|(count, scores)| vec![*scores; *count]).zip(0..) {

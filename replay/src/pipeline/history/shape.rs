@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_admin::{Connector, Error, circuit};
-use arqon_proto::provenance::REPLAY_UNSAFE_CAPABILITY;
 use arqon_proto::{TopicClass, wire};
 use arqon_sdk::Client;
 use futures_util::TryStreamExt;
@@ -12,6 +11,7 @@ use super::history;
 use crate::list_operators;
 use crate::pipeline::plan::{EXCLUSIVE, NOT_REPLAY_SAFE};
 use crate::pipeline::{Edge, Edges, Queue, Selection, Shape};
+use crate::safety::is_unsafe;
 
 type Topics = BTreeMap<String, wire::TopicDescription>;
 
@@ -107,12 +107,22 @@ impl Shape {
     ///
     /// # Errors
     /// The selection is empty, its group has no results, or a topic cannot be read.
-    pub async fn survey(mut self, connect: &dyn Connector, selection: &Selection) -> Result<Self, Error> {
+    pub async fn survey(self, connect: &dyn Connector, selection: &Selection) -> Result<Self, Error> {
+        let remedy = "widen --from, --to, --filter or --sample";
+        let empty = || Error::invalid_argument(format!("no job of {} is selected; {remedy}", selection.source));
+        self.try_survey(connect, selection).await?.ok_or_else(empty)
+    }
+
+    /// As [`Self::survey`]. `None` if the selection is empty.
+    pub(crate) async fn try_survey(
+        mut self,
+        connect: &dyn Connector,
+        selection: &Selection,
+    ) -> Result<Option<Self>, Error> {
         let client = connect.client().await?;
         let Survey { job_count, groups, newest } = Survey::read(&client, &self, selection).await?;
         if job_count == 0 {
-            let remedy = "widen --from, --to, --filter or --sample";
-            return Err(Error::invalid_argument(format!("no job of {} is selected; {remedy}", selection.source)));
+            return Ok(None);
         }
         if let Some(group) = selection.group.as_ref().filter(|group| !groups.contains(*group)) {
             return Err(Error::invalid_argument(format!("--group {group:?} has no results for these jobs")));
@@ -128,7 +138,7 @@ impl Shape {
                 set_operator(queue, &cause, &operators);
             }
         }
-        Ok(self)
+        Ok(Some(self))
     }
 }
 
@@ -161,8 +171,6 @@ impl Survey {
 }
 
 fn set_operator(queue: &mut Queue, cause: &wire::Cause, operators: &[wire::OperatorStatus]) {
-    let is_unsafe =
-        |it: &wire::OperatorRegistration| it.capabilities.iter().any(|name| name == REPLAY_UNSAFE_CAPABILITY);
     let known = operators.iter().filter_map(|status| Some((status, status.registration.as_ref()?)));
     let closest = known.filter(|(_, it)| it.operator_id == cause.operator_id).max_by_key(|(status, it)| {
         (it.version == cause.operator_version, status.live, status.live && is_unsafe(it), status.last_heartbeat_ms)

@@ -11,8 +11,8 @@ use arqon_sdk::{Client, Event, Outcome};
 use uuid::Uuid;
 
 use super::logs::{Logs, memory_size};
-use crate::pipeline::case::{STEP_COUNT_MAX, TRACE_SIZE_MAX};
-use crate::pipeline::{Edge, Edges, Shape, Step, Trace, Via};
+use crate::pipeline::case::{STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
+use crate::pipeline::{Edge, Edges, Selection, Shape, Step, Trace, Via};
 
 /// How far a job's ancestors are searched for one in its own queue.
 const ANCESTOR_COUNT_MAX: usize = 64;
@@ -75,21 +75,22 @@ pub(super) struct Tracer {
     pub logs: Logs,
     shape: Shape,
     edges: Edges,
-    group: Option<String>,
+    selection: Selection,
     /// Queues before the source that the token may not read.
     denied: HashSet<String>,
     caught_up_at: Option<Instant>,
 }
 
 impl Tracer {
-    pub(super) fn new(client: Client, shape: Shape, group: Option<String>) -> Result<Self, Error> {
+    pub(super) fn new(client: Client, shape: Shape, selection: Selection) -> Result<Self, Error> {
         let edges = Edges::compile(&shape)?;
-        Ok(Self { logs: Logs::new(client), shape, edges, group, denied: HashSet::new(), caught_up_at: None })
+        Ok(Self { logs: Logs::new(client), shape, edges, selection, denied: HashSet::new(), caught_up_at: None })
     }
 
-    /// `None` if `source` is a job that did not run, or a step of another job's pipeline in the same queue.
+    /// `None` if `source` is a job that did not run, that the selection leaves out, or that is a step of another job's
+    /// pipeline in the same queue.
     pub(super) async fn trace(&mut self, source: &Event) -> Result<Option<Trace>, Error> {
-        if self.logs.log(&source.topic).await?.is_queue() && Box::pin(self.is_recursive_step(source)).await? {
+        if self.logs.log(&source.topic).await?.is_queue() && Box::pin(self.is_covered_step(source)).await? {
             return Ok(None);
         }
         let mut tree = Tree::default();
@@ -102,6 +103,14 @@ impl Tracer {
             grown = Box::pin(self.grow(&mut tree, source)).await;
         }
         let mut steps = tree.steps;
+        let first = steps.first().and_then(|step| step.result.as_ref()?.operator_version());
+        let is_unwanted = |version: &String| {
+            matches!(grown, Err(Gap::Missing(_) | Gap::NotRun(_)))
+                || (!version.is_empty() && first.is_some_and(|first| first != version))
+        };
+        if self.selection.finished_on.as_ref().is_some_and(is_unwanted) {
+            return Ok(None);
+        }
         let unjudged = match grown {
             Ok(()) => None,
             Err(Gap::Failed(error)) => return Err(error),
@@ -119,27 +128,30 @@ impl Tracer {
         tree.push(None, Via::Source, source.clone())?;
         while let Some((parent, via, first)) = tree.queued.pop_front() {
             let index = tree.steps.len();
+            let step = |input: &Event, result| Step {
+                parent,
+                via,
+                input: input.clone(),
+                members: None,
+                result,
+                has_run: false,
+            };
             if !self.logs.log(&first.topic).await?.is_queue() {
-                tree.steps.push(Step {
-                    parent,
-                    via,
-                    input: first.clone(),
-                    members: None,
-                    result: None,
-                    has_run: false,
-                });
+                tree.steps.push(step(&first, None));
                 Box::pin(self.queue_outputs(tree, index, &first, &first)).await?;
                 continue;
             }
-            let (run, result) = Box::pin(self.last_run(&first, parent.is_some())).await?;
-            tree.steps.push(Step {
-                parent,
-                via,
-                input: run.clone(),
-                members: None,
-                result: Some(result.clone()),
-                has_run: false,
-            });
+            let is_call =
+                parent.is_some() && self.shape.queues.get(&*first.topic).is_some_and(|it| it.not_run.is_some());
+            let (run, result) = match Box::pin(self.last_run(&first, parent.is_some())).await {
+                // The call was made, even if it is not due yet or was cancelled.
+                Err(Gap::Missing(_) | Gap::NotRun(_)) if is_call && !first.headers.contains_key(AFTER_HEADER) => {
+                    tree.steps.push(step(&first, Some(empty_result(&first))));
+                    continue;
+                }
+                found => found?,
+            };
+            tree.steps.push(step(&run, Some(result.clone())));
             tree.count(&result)?;
             let members = Box::pin(self.member_results(tree, &run, &result)).await?;
             tree.steps[index].members = members;
@@ -209,7 +221,7 @@ impl Tracer {
             return Ok(results.pop());
         }
         let log = self.logs.log(&topic).await?;
-        match self.group.as_ref().filter(|group| log.groups.contains(*group)) {
+        match self.selection.group.as_ref().filter(|group| log.groups.contains(*group)) {
             Some(group) => results.retain(|result| result.cause.as_ref().is_some_and(|cause| cause.group == *group)),
             None => results.retain(has_run),
         }
@@ -348,16 +360,20 @@ impl Tracer {
         Ok(None)
     }
 
-    /// Whether handovers lead from another job of the same queue to this one. That job's case then covers it.
-    async fn is_recursive_step(&mut self, job: &Event) -> Result<bool, Error> {
+    /// Whether handovers lead from another job of the same queue to this one, or of any queue if the selection skips steps.
+    /// That job's case then covers it.
+    async fn is_covered_step(&mut self, job: &Event) -> Result<bool, Error> {
         let mut step = job.clone();
         for _ in 0..ANCESTOR_COUNT_MAX {
             // An edge copies the header from its source event.
             let link =
                 step.headers.get(PARENT_HEADER).filter(|_| step.cause.is_none()).and_then(|link| JobLink::parse(link));
             let Some(link) = link.filter(|link| !self.denied.contains(link.topic)) else { break };
+            if self.selection.skips_steps && step.headers.get(STEP_OF_HEADER).is_some_and(|id| id == link.id) {
+                return Ok(true);
+            }
             match self.handing_over(&step, link).await {
-                Ok(Some(parent)) if parent.topic == job.topic => return Ok(true),
+                Ok(Some(parent)) if parent.topic == job.topic || self.selection.skips_steps => return Ok(true),
                 Ok(Some(parent)) => step = parent,
                 Err(Gap::Failed(error)) if error.code() == "AUTHORIZATION_DENIED" => {
                     self.denied.insert(link.topic.to_owned());

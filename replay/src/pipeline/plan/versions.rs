@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_admin::Error;
-use arqon_proto::provenance::REPLAY_UNSAFE_CAPABILITY;
 use arqon_proto::wire::OperatorRegistration;
 
 use super::workers::Workers;
-use super::{Action, NOT_REPLAY_SAFE, Operator, PlanOptions, Queue, Shape};
-use crate::resolve_operator;
+use super::{Action, EXCLUSIVE, NOT_REPLAY_SAFE, Operator, PlanOptions, Queue, Shape};
+use crate::{resolve_operator, safety};
 
 /// The candidates, by queue.
 #[derive(Default)]
@@ -129,7 +128,7 @@ impl Versions {
             self.live.iter().filter(|it| it.is_named(&operator.name) && it.version == operator.version).collect();
         own.retain(|it| it.app_queues.is_empty() || it.app_queues.iter().any(|queue| queue.topic == topic));
         // If only some are, they may serve another queue. Those that serve this one refuse their jobs.
-        !own.is_empty() && own.iter().all(|it| it.capabilities.iter().any(|name| name == REPLAY_UNSAFE_CAPABILITY))
+        !own.is_empty() && own.into_iter().all(safety::is_unsafe)
     }
 
     pub(super) fn actions(&self, shape: &Shape, options: &PlanOptions) -> Result<BTreeMap<String, Action>, Error> {
@@ -158,6 +157,9 @@ impl Versions {
         if options.recorded.iter().any(|name| self.is_step(name, topic, queue)) {
             return recorded("--recorded");
         }
+        if options.only_app.is_some() && !self.of_app.contains_key(topic) {
+            return recorded("not part of this version");
+        }
         let is_known = !queue.operator.is_empty() && !queue.version.is_empty();
         let operator = match (self.named.get(topic).or(self.of_app.get(topic)), &self.local) {
             (Some(chosen), _) => chosen.clone(),
@@ -170,6 +172,24 @@ impl Versions {
         }
         let baseline = (options.baseline && is_known && queue.not_run.is_none()).then(|| queue.version.clone());
         Ok(Action::Run { operator: operator.name, version: operator.version, baseline })
+    }
+
+    /// The steps without side effects that a release removes, or that the user of a set has named and no worker has.
+    pub(super) fn removed(
+        &self,
+        shape: &Shape,
+        actions: &BTreeMap<String, Action>,
+        options: &PlanOptions,
+    ) -> Vec<String> {
+        let is_removed = |(topic, queue): &(&String, &Queue)| match &actions[*topic] {
+            Action::Recorded { reason } if reason != EXCLUSIVE && reason != NOT_REPLAY_SAFE => {
+                let has_worker = self.live.iter().any(|it| self.is_step(&it.operator_type, topic, queue));
+                options.only_app.iter().flatten().any(|removed| removed == *topic)
+                    || (self.local.is_some() && reason.ends_with("--recorded") && !has_worker)
+            }
+            _ => false,
+        };
+        shape.queues.iter().filter(is_removed).map(|(topic, _)| topic.clone()).collect()
     }
 
     /// Refuses a plan that does not test what the user asks for.

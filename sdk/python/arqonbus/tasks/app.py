@@ -16,7 +16,7 @@ from ..operator import OperatorOptions, check_app
 from ..worker import labels_of
 from .calls import Call
 from .handler import Handler
-from .options import TaskOptions, apply, check_attempts, subscribe_options
+from .options import TaskOptions, apply, check, check_attempts, subscribe_options
 from .release import apply_when_live
 from .task import Task
 
@@ -57,7 +57,7 @@ class App:
     It takes the arguments of `BusClient.connect`, and connects on first use in each process.
 
     `App("search", version=COMMIT)` gives all tasks that version, and `arqon app` releases them together. Without
-    `version`, the first argument is the URL.
+    `version`, the first argument is the URL. `replay_safe` is the default of its tasks; see `TaskOptions`.
     """
 
     def __init__(
@@ -72,7 +72,10 @@ class App:
         wait: float = 0.0,
         timeout: float = 30.0,
         compression: Compression | None = None,
+        replay_safe: bool | None = None,
     ) -> None:
+        self._defaults: TaskOptions = {} if replay_safe is None else {"replay_safe": replay_safe}
+        check(self._defaults)
         self.name: str | None = None
         self.version: str | None = version
         if version is not None or (name_or_url is not None and url is not None):
@@ -129,7 +132,7 @@ class App:
         def decorate(function: Callable[..., Any]) -> Task[..., Any, Any]:
             if not callable(function):
                 raise Invalid(f"{function!r} is not a function; pass options by keyword", "INVALID", field="function")
-            task: Task[..., Any, Any] = Task(self, function, cast(TaskOptions, options))
+            task: Task[..., Any, Any] = Task(self, function, self._defaults | cast(TaskOptions, options))
             # Running a notebook's cell again replaces its task.
             if (other := _path(self.tasks.get(task.name, task).function)) != _path(function):
                 raise Invalid(f"name: {other} is already the task {task.name}; pass name=", "INVALID", field="name")
@@ -213,7 +216,9 @@ class App:
             registration["app"] = self.name
         if not options.get("replay_safe", True):
             registration["capabilities"] = [REPLAY_UNSAFE_CAPABILITY]
-        operator.register_operator(task.name, task.name, **registration)
+        # A release reads which options the code declares.
+        declared: dict[str, Any] = {"task_options": sorted({"name", *task._options})}
+        operator.register_operator(task.name, task.name, **registration, **declared)
         if self.name:
             operator._operator.declare_app_topics([known.topic for known in self.tasks.values()])
         operator._operator.subscribe(queue.name, handler.call, options)

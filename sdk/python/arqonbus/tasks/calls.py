@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
-from .. import _core
+from .. import _core, side_calls
 from .._effects import scoped_job
 from ..client import BusClient
 from ..connection import logger
@@ -129,6 +129,26 @@ class Call(Generic[R_co]):
 
     def submit(self) -> TaskHandle[R_co]:
         """Returns once the job is stored. In a task, a retry that makes the same call gets the same job, unless that has failed."""
+        if (caller := side_calls.caller_of(self.task.app.bus)) is None:
+            return self._submit_once()
+        if caller.captures:
+            handle = TaskHandle(
+                self.task, JobHandle(cast(_core.JobHandle, side_calls.Captured(caller, self.task.topic)))
+            )
+        else:
+            with side_calls.unrecorded():
+                handle = self._submit_once()
+        for member in self.members or ():
+            caller.add(member.task.topic, member._event())
+        _, partition, offset = handle._job.location
+        caller.add(self.task.topic, self._event(), None if caller.captures else (partition, offset))
+        return handle
+
+    def _event(self) -> _core.NewEvent:
+        """The job without the id that it may be given."""
+        return new_event(self.payload, **self._options(None))
+
+    def _submit_once(self) -> TaskHandle[R_co]:
         origin = Origin.of_caller(self.task.app.bus)
         if origin is None or self.task._job_options.get("job_id"):
             job_id = self.task._job_options.get("job_id")
@@ -237,12 +257,18 @@ class Call(Generic[R_co]):
         if self.members is not None:
             step["joined"] = {"count": len(self.members), "digest": self._members_digest()}
         headers: dict[str, str] = {}
-        if job.has_effects:
+        execution = cast(Execution, job._execution)
+        # Reading `job.has_effects` would mark the handler as one that may skip its side calls.
+        has_effects = execution.job.replay is None or execution.job.replay[2]
+        if self.task._job_options:
+            execution.calls.set_handover(self.task.topic, self._event())
+        if has_effects:
             started_ns = time.monotonic_ns()
-            headers[HANDOVER_HEADER] = self._as_step_of(job)._start_step(job)
+            with side_calls.unrecorded():
+                headers[HANDOVER_HEADER] = self._as_step_of(job)._start_step(job)
             headers[HANDOVER_TIME_HEADER] = str((time.monotonic_ns() - started_ns) // 1_000)
         reference: dict[str, Any] = {"handover": step}
-        if not job.has_effects and REPLAY_STEP_HEADER in job.event.headers:
+        if not has_effects and REPLAY_STEP_HEADER in job.event.headers:
             reference["call"] = self._described()
             if self.members is not None:
                 reference["members"] = [member._described() for member in self.members]
@@ -250,7 +276,7 @@ class Call(Generic[R_co]):
 
     def _described(self) -> dict[str, Any]:
         """The job that this call would submit. Its payload is text, so that numbers keep their digits."""
-        job = new_event(self.payload, **self._options(None)).as_event(self.task.topic)
+        job = self._event().as_event(self.task.topic)
         return {
             "topic": job.topic,
             "payload": job.payload.decode(),

@@ -55,6 +55,7 @@ class TaskOptions(QueueChange, total=False):
     catch_up: CatchUp
     replays: Literal["no", "also", "only"]
     replay_safe: bool
+    """Whether a replay may run it. Use `False` if it sends mail, charges a card or writes to a database."""
     tracebacks: bool
     capture_logging: bool
 

@@ -6,9 +6,9 @@ import functools
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
-from .. import tables
+from .. import side_calls, tables
 from .._core import Topic
 from ..arrays import class_of
 from ..errors import Invalid
@@ -136,7 +136,12 @@ class Task(Generic[P, R_co, Direct_co]):
                 f"item {len(calls)}: {problem}; nothing was submitted", "INVALID", field=problem.field
             ) from None
         index = getattr(items, "index", None) if tables.is_pandas(items) else None
-        return TaskMap(self, mapping.submit(self, calls, name, operator_version, progress), index)
+        if (caller := side_calls.caller_of(self.app.bus)) and caller.captures:
+            sweep = cast(mapping.EagerSweep, side_calls.Captured(caller, self.topic))
+        else:
+            sweep = mapping.submit(self, calls, name, operator_version, progress)
+        side_calls.record(self.app.bus, self.topic, (call._event() for call in calls))
+        return TaskMap(self, sweep, index)
 
     def _calls(self, items: Any, more: tuple[Iterable[Any], ...]) -> Iterator[Call[R_co]]:
         signature, columns = self._signature, (items, *more)

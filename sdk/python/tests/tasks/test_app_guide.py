@@ -2,16 +2,11 @@
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 
-
-@pytest.mark.full
-@pytest.mark.skipif(not shutil.which("jq"), reason="needs jq")
 def test_the_guide(local_bus, tmp_path):
     page = (Path(__file__).parents[4] / "docs/guides/apps.md").read_text()
     (tasks,) = re.findall(r"(?s)```python\n(.*?)```", page)
@@ -20,6 +15,13 @@ def test_the_guide(local_bus, tmp_path):
     # The guide tells the reader to wait until each worker logs "running".
     wait = r"\1 2>\2.log &\nuntil grep -qs running \2.log; do kill -0 $!; sleep 0.1; done"
     script = re.sub(r"(?m)^(VERSION=(\d) .*) &$", wait, script)
+    script = re.sub(r"(?m)^(.*)  # exits with (\d)$", r"\1 && exit 1 || test $? = \2", script)
     path = f"{Path(local_bus.program).parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
     command = ["timeout", "--foreground", "4m", "bash", "-exo", "pipefail", "-c", script]
-    subprocess.run(command, cwd=tmp_path, env=local_bus.environment | {"PATH": path}, check=True)
+    environment = local_bus.environment | {"PATH": path}
+    output = subprocess.run(
+        command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True, check=True
+    ).stdout
+    for line in "".join(re.findall(r"(?s)```text\n(.*?)```", page)).splitlines():
+        assert line in output
+    assert output.count("mail to ") == 20

@@ -97,7 +97,7 @@ def test_a_release_checks_every_queue_and_an_undo_names_those_without_workers(te
     old = team.deploy("1", {"kept": same, "changed": same, "removed": same}, concurrency=7)
     team.run("promote", "1")
     team.deploy("2", {"kept": same, "changed": other, "added": same}, concurrency=9)
-    wait_until(lambda: f"arqon app promote {team.name}@2" in caplog.text)
+    wait_until(lambda: f"arqon app release {team.name}@2" in caplog.text)
     assert {team.served_by("kept"), team.served_by("changed")} == {"1"}
 
     with pytest.raises(BusError, match=f"{changed}: it has no replay.*{kept}: it has no replay.*leave {removed} "):
@@ -197,6 +197,7 @@ def test_a_replay_names_the_replays_of_retired_versions_that_it_deletes(team):
         names[version], deleted = replay(version)
         assert deleted == []
         team.run("promote", version, "--drain", "0s")
+        team.served_by("task")
     assert replay("4")[1] == [names["2"]]
     left = {it["name"] for it in json.loads(team.local.run("replay", "list", "--json"))["replays"]}
     assert left & set(names.values()) == {names["3"]}

@@ -153,11 +153,11 @@ def test_a_regression_exits_with_3_and_is_in_all_reports_even_if_the_output_is_c
     assert all("words" in path.read_text() and "diverged" in path.read_text().lower() for path in reports.values())
 
 
-def test_a_changed_input_of_a_recorded_step_is_inconclusive():
+def test_a_changed_input_of_a_recorded_step_fails():
     done = run(VERSION_1, "broken", "--recorded=count", "--json")
-    assert done.returncode == 1, done.stderr
+    assert done.returncode == 3, done.stderr
     summary = json.loads(done.stdout)["summary"]
-    assert (summary["verdict"]["decision"], summary["counts"]["unjudged"]) == ("inconclusive", 2)
+    assert (summary["verdict"]["decision"], summary["counts"]["changed_calls"]) == ("fail", 2)
 
 
 def test_evaluate_skips_unsafe_steps_and_restores_the_app(bus, copy):

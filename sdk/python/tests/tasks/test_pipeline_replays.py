@@ -264,8 +264,8 @@ def test_a_recorded_step_is_not_run_and_a_changed_input_is_unjudged(pipeline, re
     pipeline.deploy(define, "2", "only", only=["price", "receipt"])
     report = pipeline.replay("price receipt", *([reason, pipeline.queue("charge")] if reason == "--recorded" else []))
     assert report.actions["charge"] == f"recorded results ({reason})"
-    assert (report.counts, report.verdict) == ({"equal": 2, "unjudged": 1}, "inconclusive")
-    assert f"the input of {pipeline.queue('charge')} changed" in report.reasons
+    assert (report.counts["equal"], report.counts["changed_calls"], report.verdict) == (2, 1, "fail")
+    assert "charge` with another `amount`" in report.reasons
     assert sorted(charged) == [10, 20, 30]
 
 

@@ -132,17 +132,17 @@ def test_each_job_names_the_step_at_which_it_diverged(letters):
     assert "passes all" in letters.promote("2", "--dry-run", "--if", "data.run_time_ratio > 0 && data.changed <= 3")
 
 
-def test_unjudged_jobs_and_recorded_steps_are_no_evidence(letters):
+def test_changed_calls_need_a_limit_and_recorded_steps_are_no_evidence(letters):
     letters.deploy("1")
     letters.deploy("2", words=lambda text: text.replace("e", "x").split())
     diff = letters.replays.diff(letters.replay("2", "--recorded", letters.size))
-    assert (diff.verdict, diff.counts["equal"], diff.counts["unjudged"]) == ("inconclusive", 2, 1)
+    assert (diff.verdict, diff.counts["equal"], diff.counts["changed_calls"]) == ("fail", 2, 1)
     waiver = ("--without-replay", letters.size)
-    with pytest.raises(BusError, match=f"the input of {letters.size} changed"):
-        letters.promote("2", *waiver, "--if", "data.changed == 0")
+    with pytest.raises(BusError, match="would have called"):
+        letters.promote("2", *waiver, "--if", "data.newly_failing == 0")
     with pytest.raises(BusError, match=f"{letters.size}: it has no replay"):
-        letters.promote("2", "--if", "data.unjudged <= 1")
-    assert "passes all" in letters.promote("2", *waiver, "--if", "data.unjudged <= 1", "--dry-run")
+        letters.promote("2", "--if", "data.changed_calls <= 1")
+    assert "passes all" in letters.promote("2", *waiver, "--if", "data.changed_calls <= 1", "--dry-run")
 
 
 def test_one_later_step_is_promoted_if_its_run_time_and_labels_allow(letters):
@@ -186,8 +186,9 @@ def test_a_new_version_that_no_compared_job_ran_cannot_be_accepted(letters):
     split = letters.deploy("1", is_app=False)
     # It has no word, and needs two parts in the journal.
     split.submit(" " * 600_000).result(TIMEOUT)
-    letters.deploy("2", is_app=False, length=lambda word: 0)
-    name = letters.replays.start_pipeline(letters.split, operators=f"{letters.name}-size@2", recorded=letters.total)
+    # The other jobs wait for a side call, so they are unjudged.
+    letters.deploy("2", is_app=False, length=lambda word: split.submit(word).result(TIMEOUT))
+    name = letters.replays.start_pipeline(letters.split, operators=f"{letters.name}-size@2")
     letters.replays.wait(name, timeout=TIMEOUT, progress=False)
     diff = letters.replays.diff(name)
     assert (diff.verdict, diff.counts["equal"]) == ("inconclusive", 1)
@@ -198,8 +199,8 @@ def test_dropped_or_repeated_side_effects_do_not_pass(letters):
     options = {"add": lambda sizes: 0, "is_size_safe": False}
     letters.deploy("1", **options)
     changes = {
-        "dropped": (lambda text: text.split()[:2], "inconclusive"),
-        "repeated": (lambda text: text.split() * 2, "inconclusive"),
+        "dropped": (lambda text: text.split()[:2], "fail"),
+        "repeated": (lambda text: text.split() * 2, "fail"),
         "reordered": (lambda text: text.split()[::-1], "pass"),
     }
     for version, (words, verdict) in changes.items():

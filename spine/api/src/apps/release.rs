@@ -1,8 +1,11 @@
 //! Checks a promotion or canary of an app against its workers, and completes its command.
 
 use arqon_proto::{
+    Feature,
     lifecycle::check_version,
-    wire::{AppChange, AppPhase, AppVersion, Canary, ChangeAppCommand, Promotion, WorkerPool},
+    wire::{
+        AppChange, AppPhase, AppVersion, Canary, ChangeAppCommand, Promotion, QueueSettingsChange, Schedule, WorkerPool,
+    },
 };
 use arqon_spine_cluster::{
     apps::observe_jobs,
@@ -52,10 +55,36 @@ impl Change<'_> {
         if self.request.change() == AppChange::Promote && version.replaces != version.version {
             let checks = Vec::from_iter(version.queues.iter().map(|queue| self.check_labels(queue)));
             try_join_all(checks).await?;
+            if self.state.format() >= Feature::UndoneSettings.format() {
+                version.queues.iter_mut().for_each(|queue| self.add_earlier_settings(queue));
+            }
         }
         version.queues.iter_mut().for_each(|queue| queue.time_ms = command.time_ms);
         command.version = Some(version);
         Ok(())
+    }
+
+    /// Records the limits and the schedule that the queue's task replaces once it is live.
+    fn add_earlier_settings(&self, queue: &mut Promotion) {
+        let Some(topic) = self.state.topic(&self.app.tenant, &queue.topic) else { return };
+        let now = topic.queue_settings().unwrap_or_default();
+        let declares = |option| self.workers.declares(queue, option);
+        let limits = QueueSettingsChange {
+            concurrency: declares("concurrency").then_some(now.concurrency),
+            rate: declares("rate").then(|| now.rate.unwrap_or_default()),
+            key_concurrency: declares("key_concurrency").then_some(now.key_concurrency),
+            key_rate: declares("key_rate").then(|| now.key_rate.unwrap_or_default()),
+            fair: declares("fair").then_some(now.fair),
+            ..Default::default()
+        };
+        let schedule = declares("schedule").then(|| {
+            let name = queue.operator_type.clone();
+            let known = self.state.schedule(&self.app.tenant, &name).cloned().unwrap_or_default();
+            let Schedule { cron, zone, overlap, catch_up, .. } = known;
+            Schedule { name, cron, zone, overlap, catch_up, ..Default::default() }
+        });
+        queue.earlier_limits = Some(limits).filter(|limits| *limits != QueueSettingsChange::default());
+        queue.earlier_schedule = schedule;
     }
 
     /// A version with the queues of its live workers.

@@ -115,11 +115,12 @@ impl OperatorApi {
         status.unserved = unserved(app, workers, topics);
     }
 
-    /// Adds the jobs of a draining or retired version. Returns its queues that have open jobs of any version.
+    /// Adds the jobs of a canary, or of a draining or retired version. Returns its queues that have open jobs of any version.
     async fn add_jobs_of(&self, app: &App, workers: &AppWorkers, status: &mut AppVersionStatus) -> Vec<String> {
         let record = status.record.as_ref().and_then(|shown| app.version(&shown.version));
-        let Some(mut record) =
-            record.filter(|it| matches!(it.phase(), AppPhase::Draining | AppPhase::Retired)).cloned()
+        let Some(mut record) = record
+            .filter(|it| matches!(it.phase(), AppPhase::Canary | AppPhase::Draining | AppPhase::Retired))
+            .cloned()
         else {
             return Vec::new();
         };

@@ -52,10 +52,19 @@ impl AppWorkers {
         topics.into_iter().map(str::to_owned).collect()
     }
 
+    /// Whether the task that serves a queue of a version sets this option in its code.
+    pub fn declares(&self, queue: &Promotion, option: &str) -> bool {
+        self.serving(queue).any(|worker| worker.task_options.iter().any(|name| name == option))
+    }
+
     /// The processes of a version that serve one of its queues.
     pub fn count(&self, queue: &Promotion) -> u32 {
+        self.serving(queue).count() as u32
+    }
+
+    fn serving(&self, queue: &Promotion) -> impl Iterator<Item = &OperatorRegistration> {
         let of_version =
             self.0.iter().filter(|it| it.version == queue.version && it.operator_type == queue.operator_type);
-        of_version.filter(|it| it.app_queues.iter().any(|own| own.topic == queue.topic)).count() as u32
+        of_version.filter(|it| it.app_queues.iter().any(|own| own.topic == queue.topic))
     }
 }

@@ -20,7 +20,7 @@ use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
 use crate::replay_results;
 
 impl MetadataState {
-    pub(super) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, Error> {
+    pub(crate) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, Error> {
         let tenant = &command.tenant;
         let name = &command.name;
         if tenant == SYSTEM_TENANT {

@@ -21,7 +21,7 @@ impl MetadataState {
         self.topics_of(tenant).flat_map(|topic| topic.schedules.iter())
     }
 
-    pub(super) fn change_schedule(&mut self, command: ScheduleCommand) -> Result<(), Error> {
+    pub(crate) fn change_schedule(&mut self, command: ScheduleCommand) -> Result<(), Error> {
         self.require_feature(Feature::Schedules)?;
         let ScheduleCommand { tenant, name, time_ms, topic, change } = command;
         let known = self.schedule(&tenant, &name).cloned();
