@@ -1,11 +1,11 @@
-# Load-tests an operator in staging, and opens a pull request that approves and deploys that version in production.
+# Load-tests an operator or releases an app in staging, and opens a pull request that deploys that version in production.
 name: promote
 
 on:
   workflow_dispatch:
     inputs:
       operator:
-        description: Name of a file in staging/operators, without .yaml
+        description: Name of a file in staging/operators, without .yaml; or APP@VERSION
         required: true
       slo_success:
         description: Share of jobs that must succeed

@@ -65,6 +65,13 @@ operator_versions() {
     sed -n 's|^ *arqonbus/version: "\(.*\)"$|\1|p'
 }
 
+# Releases APP@VERSION with the environment's release file, if it has one: release_app DIRECTORY APP@VERSION
+release_app() {
+    app_file=$1/apps/${2%%@*}.toml
+    [ -f "$app_file" ] || app_file=
+    arqon app release "$2" ${app_file:+--file "$app_file"}
+}
+
 a_node_is_ready() {
     ready_count=$(nodes '{.status.readyReplicas}') || return
     [ "${ready_count:-0}" -gt 0 ] || { echo "no node is ready; see kubectl --namespace $namespace get pods" && false; }
