@@ -7,7 +7,7 @@ use arqon_proto::{
     Feature, OPERATOR_TOPIC, Session,
     wire::{self, metadata_command::Command, read_backup_request::Step},
 };
-use arqon_spine_cluster::cluster::archive_problems;
+use arqon_spine_cluster::backup::archive_problems;
 use arqon_spine_cluster::{
     backup::{Backups, snapshot},
     cluster::Health,

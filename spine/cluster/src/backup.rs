@@ -81,6 +81,21 @@ pub struct Backups {
     ends: watch::Sender<BTreeMap<u64, u64>>,
 }
 
+/// What fails on this node of the backups, uploads and checks.
+pub fn archive_problems(router: &Router, status: BackupStatus) -> Vec<String> {
+    let open = router.replicas.open();
+    let problems = [
+        status.backup_problem,
+        status.key_problem,
+        status.upkeep_problem,
+        status.restore_problem,
+        status.check.problem,
+        open.iter().find_map(|partition| partition.upload_problem()),
+        open.iter().find_map(|partition| partition.confirmation_problem()),
+    ];
+    problems.into_iter().flatten().collect()
+}
+
 impl Backups {
     pub fn new(statuses: PartitionStatuses, health: Arc<Health>, cluster: String, node: Arc<NodeArchive>) -> Self {
         let router = statuses.router.clone();
@@ -113,6 +128,11 @@ impl Backups {
         let waited = timeout(ON_DEMAND_TIMEOUT, self.ends.subscribe().wait_for(is_complete).map(drop)).await;
         let problem = || self.status().and_then(|status| status.backup_problem);
         waited.map_err(|_| problem().unwrap_or_else(|| "the backup did not finish in time".to_owned()))
+    }
+
+    /// See [`archive_problems`].
+    pub fn problems(&self) -> Vec<String> {
+        archive_problems(&self.router, self.status().unwrap_or_default())
     }
 
     /// `None` unless this node coordinates the backups.

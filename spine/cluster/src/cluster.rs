@@ -54,7 +54,7 @@ pub use leadership::{hand_over, keep_handing_over, restore_preferred_leaders, tr
 pub use lost_quorums::track_lost_quorums;
 pub use members::{Membership, run_upkeep};
 pub use monitor::HealthMonitor;
-pub use problems::{archive_problems, cluster_problems};
+pub use problems::cluster_problems;
 pub use ready::Readiness;
 pub use recover::{Kept, LostPartition, RecoverError, UnsafeRecovery};
 pub use remote_leaders::track_remote_leaders;

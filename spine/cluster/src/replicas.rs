@@ -112,6 +112,8 @@ pub struct Replicas {
     metrics: Arc<PartitionMetrics>,
     capacity: Arc<Capacity>,
     local: RwLock<HashMap<GroupId, LocalReplicaState>>,
+    /// Held while replicas are closed and opened, when `local` can lack one that is being replaced.
+    reconciling: tokio::sync::Mutex<()>,
     /// The metadata whose settings the open replicas have.
     pub configured: Follower,
     /// Watermark: every replica assigned here with a lower id has had a log. `None` if its file was corrupt.
@@ -148,6 +150,7 @@ impl Replicas {
             capacity,
             configured: Follower::default(),
             local: RwLock::default(),
+            reconciling: tokio::sync::Mutex::default(),
             placed: Mutex::new(placed),
         }
     }
@@ -420,6 +423,7 @@ impl Replicas {
         services: &Arc<dyn Services>,
         mut seeds: Seeds,
     ) {
+        let _guard = self.reconciling.lock().await;
         let state = &published.state;
         let mut wanted = self.wanted(state);
         let next_replica = ReplicaId(state.next_replica());

@@ -96,8 +96,9 @@ impl Components {
         let backups = resources.archive.clone();
         let backups =
             backups.map(|node| Arc::new(Backups::new(statuses.clone(), health.clone(), config.cluster.clone(), node)));
+        let reported_backups = backups.clone();
         let reports = Arc::new(Reports {
-            backups: backups.clone(),
+            archive_problems: Box::new(move || reported_backups.iter().flat_map(|it| it.problems()).collect()),
             router: router.clone(),
             health: health.clone(),
             capacity: capacity.clone(),

@@ -137,7 +137,7 @@ impl PeerPort {
             )),
             BackUpNow::KIND => BackUpNow::reply(self.archive.back_up_now(&BackUpNow::read(request)?.partitions).await),
             GetReplicaLog::KIND => {
-                GetReplicaLog::reply(self.router.replicas.log_of(GetReplicaLog::read(request)?.0[0].into()))
+                GetReplicaLog::reply(self.router.replicas.log_of(GetReplicaLog::read(request)?.0[0].into()).await)
             }
             CountDeletions::KIND => self.handle_as_leader::<CountDeletions>(request).await,
             ReadBackup::KIND => self.handle_as_leader::<ReadBackup>(request).await,

@@ -10,10 +10,7 @@ use super::{
     Reports,
     shortfall::{lost_quorums, under_replication},
 };
-use crate::{
-    backup::BackupStatus,
-    routing::{Router, halted::halted_partitions},
-};
+use crate::routing::halted::halted_partitions;
 
 /// The kind of a line that only informs.
 const REPAIRED: &str = "repaired";
@@ -44,7 +41,7 @@ impl Reports {
             relayed.map(|(node, relay)| format!("no direct link to node {node}, so its traffic {}", through(relay)));
         let (damaged, repaired) = router.replicas.damage();
         let failed = router.replicas.problems();
-        let archive = self.backups.iter().flat_map(|it| archive_problems(router, it.status().unwrap_or_default()));
+        let archive = (self.archive_problems)();
         [
             ("replica", with_step(failed, "unless the cluster replaces it, fix the cause and restart this node")),
             ("damage", with_step(damaged, "keep the other nodes up, so that it can be repaired from them")),
@@ -69,21 +66,6 @@ impl Reports {
             ("link", relayed.map(|line| format!("{line} check the network")).collect()),
         ]
     }
-}
-
-/// What fails on this node of the backups, uploads and checks.
-pub fn archive_problems(router: &Router, status: BackupStatus) -> Vec<String> {
-    let open = router.replicas.open();
-    let problems = [
-        status.backup_problem,
-        status.key_problem,
-        status.upkeep_problem,
-        status.restore_problem,
-        status.check.problem,
-        open.iter().find_map(|partition| partition.upload_problem()),
-        open.iter().find_map(|partition| partition.confirmation_problem()),
-    ];
-    problems.into_iter().flatten().collect()
 }
 
 /// The words of a link problem that name the relay. Nodes up to 0.5.0 report their links only in this way.

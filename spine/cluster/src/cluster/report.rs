@@ -24,7 +24,7 @@ use super::{
     Health, Membership, Readiness, Trust,
     ready::{can_vote, is_sole_voter_on},
 };
-use crate::{backup::Backups, routing::Router};
+use crate::routing::Router;
 
 /// Timeout for another node's status report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub struct Reports {
     pub readiness: Arc<Readiness>,
     pub membership: Arc<Membership>,
     pub trust: Arc<Trust>,
-    pub backups: Option<Arc<Backups>>,
+    pub archive_problems: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Version of the binary that runs the node.
     pub program: String,
     pub settings: wire::NodeSettings,

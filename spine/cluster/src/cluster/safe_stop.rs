@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn only_replicas_without_a_fault_count() {
-        let faults: [fn(&mut Vec<(NodeId, Report)>); 6] = [
+        type Fault = fn(&mut Vec<(NodeId, Report)>);
+        let faults: [Fault; 6] = [
             |reports| drop(reports.remove(2)),
             |reports| reports[2].1.stopped.push(7),
             |reports| reports[2].1.is_disk_low = true,

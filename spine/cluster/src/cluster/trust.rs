@@ -34,7 +34,10 @@ impl Trust {
 
     /// Runs until it is aborted.
     pub async fn run(self: Arc<Self>) {
-        while self.has_tls {
+        if !self.has_tls {
+            return;
+        }
+        loop {
             sleep(INTERVAL).await;
             self.check().await;
         }

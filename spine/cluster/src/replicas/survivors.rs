@@ -15,8 +15,13 @@ impl Replicas {
     ///
     /// # Errors
     /// That is unknown, because the replica is neither open nor known to be lost.
-    pub fn log_of(&self, group: GroupId) -> Result<ReplicaLog, String> {
+    pub async fn log_of(&self, group: GroupId) -> Result<ReplicaLog, String> {
+        let _guard = self.reconciling.lock().await;
         if self.quarantined().iter().any(|lost| lost.group == group.0) {
+            return Ok(ReplicaLog::default());
+        }
+        // A node that has lost its disk creates no replicas until it has caught up with the metadata.
+        if self.store.logs().is_ok_and(|logs| logs.iter().all(|(stored, _)| *stored != group)) {
             return Ok(ReplicaLog::default());
         }
         let partition = self.get(group).filter(|partition| partition.group().stopped().is_none());
