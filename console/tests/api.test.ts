@@ -579,7 +579,9 @@ test("a probe displaces silent connections", async () => {
         .resume(),
     );
   }
-  assert.equal((await fetch(`${url}/healthz`)).status, 200);
+  // A probe opens its own connection, whereas `fetch` would reuse one of an earlier test.
+  const [response] = (await once(http(`${url}/healthz`, { agent: false }).end(), "response")) as [IncomingMessage];
+  assert.equal(response.resume().statusCode, 200);
   assert.ok(closedCount < 500, "the response did not wait for their timeout");
   for (const socket of sockets) socket.destroy();
 });
