@@ -124,6 +124,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             large_payloads,
             require_silence,
             require_idempotence,
+            job_ids,
         } = queue.as_deref().copied().unwrap_or_default();
         let queue = wire::QueueSettingsChange {
             concurrency: (concurrency > 0).then_some(concurrency),
@@ -134,6 +135,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             large_payloads: large_payloads.then_some(true),
             require_silence: require_silence.then_some(true),
             require_idempotence: require_idempotence.then_some(true),
+            job_ids: (job_ids > 0).then_some(job_ids),
         };
         let strict_retention = (format >= Feature::StrictRetention.format() && !strict_retention).then_some(false);
         let schemas = (!schemas.is_empty()).then(|| schemas.into_iter().map(|it| (it.name, it.definition)).collect());
@@ -332,6 +334,8 @@ struct Queue {
     require_silence: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     require_idempotence: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    job_ids: Option<u32>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -200,8 +200,9 @@ impl Command {
 pub fn main() -> ExitCode {
     let mut matches = help::grouped(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
-    match run(cli) {
-        Ok(()) => ExitCode::SUCCESS,
+    let is_init = std::process::id() == 1 && matches!(cli.command, Command::Work(_));
+    match if is_init { crate::first_process::supervise() } else { run(cli).map(|()| ExitCode::SUCCESS) } {
+        Ok(code) => code,
         Err(failure) if output::is_closed(&failure) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("arqon: {failure}");

@@ -25,6 +25,7 @@ mod confirm;
 mod connect;
 mod failure;
 mod files;
+mod first_process;
 mod health;
 mod local_cluster;
 mod logging;

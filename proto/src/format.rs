@@ -99,6 +99,8 @@ features! {
     19  OpenRevocations    "Revocations that last until a full list needs their slot."
     19  PartitionRecovery  "Recovery of one partition from its surviving replica."
     19  UndoneSettings     "The undo of an app's version takes back its limits and schedules."
+    19  JobIdCounts        "The queue setting `job_ids`."
+    19  EncodedReferences  "Percent-encoding in the `$ref` of a schema."
 }
 
 /// The constants that releases up to 0.4.0 exported.

@@ -36,7 +36,7 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 
 /// A checkpoint carries the format version of its state, so an older binary never loads one it only partly understands.
 const CHECKPOINT_VERSIONS: std::ops::RangeInclusive<u32> = 1..=arqon_proto::FORMAT_NEWEST;
-/// A checkpoint is saved after this many bytes of applied entries.
+/// A checkpoint is saved after this many bytes of applied entries, or after twice the size of the last one if that is more.
 const CHECKPOINT_INTERVAL_BYTES: usize = 16 << 20;
 /// A clean shutdown skips the checkpoint if fewer bytes than this were applied since the last one.
 const CHECKPOINT_STOP_BYTES: usize = 256 << 10;
@@ -106,6 +106,7 @@ pub(crate) struct Machine {
     membership: StoredMembership,
     next_offset: Offset,
     unsaved_bytes: usize,
+    checkpoint_size: usize,
     halt: HaltState,
 }
 
@@ -139,6 +140,7 @@ impl Machine {
             applied: None,
             membership: StoredMembership::default(),
             unsaved_bytes: 0,
+            checkpoint_size: 0,
         }
     }
 
@@ -232,6 +234,7 @@ impl Machine {
     fn save(&mut self, kind: CheckpointKind, bytes: Bytes) {
         let (log, Some(at)) = (self.log.clone(), self.applied()) else { return };
         self.unsaved_bytes = 0;
+        self.checkpoint_size = bytes.len();
         tokio::spawn(async move {
             if let Err(error) = log.save_checkpoint(kind, at, bytes).await {
                 tracing::warn!(%error, index = at.index.0, "checkpoint not saved, a restart will take longer");
@@ -403,7 +406,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 responder.send(Some(applied_entry));
             }
         }
-        if self.unsaved_bytes >= CHECKPOINT_INTERVAL_BYTES {
+        if self.unsaved_bytes >= CHECKPOINT_INTERVAL_BYTES.max(2 * self.checkpoint_size) {
             let bytes = self.encode_checkpoint()?;
             self.save(CheckpointKind::Newest, bytes);
         }

@@ -6,7 +6,7 @@ mod jobs;
 pub(crate) mod joins;
 mod pipelines;
 mod queues;
-mod refusals;
+pub(crate) mod refusals;
 pub(crate) mod retries;
 mod rigs;
 pub(crate) mod schedules;
@@ -225,6 +225,20 @@ impl Client {
         replays: Replays,
         schemas: Vec<String>,
     ) -> Result<Worker, Error> {
+        self.turn_worker(topic, options, replays, schemas, None).await
+    }
+
+    /// With a `turn_size`, the worker leases only while it is asked for jobs, up to that many, and answers `None` if the
+    /// queue has none. [`Worker::wanted`] waits until it has.
+    #[doc(hidden)]
+    pub async fn turn_worker(
+        &self,
+        topic: &str,
+        options: WorkerOptions,
+        replays: Replays,
+        schemas: Vec<String>,
+        turn_size: Option<usize>,
+    ) -> Result<Worker, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         JobScope::require_effects("take jobs")?;
         if replays != Replays::No && options.operator_id.is_none() {
@@ -233,7 +247,7 @@ impl Client {
         // A re-created topic may have more partitions than the cached metadata says.
         let description = self.router().describe_fresh(topic).await?;
         let registration = self.heartbeat.get().and_then(|heartbeat| heartbeat.registration_of(&options.worker));
-        Worker::open(self.session.clone(), &description, options, replays, schemas, registration.as_ref())
+        Worker::open(self.session.clone(), &description, options, replays, schemas, registration.as_ref(), turn_size)
     }
 
     /// Checks that the token may lease the jobs of `topic` for `group` and publish their results. Takes no job and creates

@@ -73,6 +73,7 @@ pub use client::shared::SharedConnections;
 pub use client::{
     Client,
     joins::{FollowUp, Join, JoinWriter},
+    refusals::Retried,
     retries::FailedJobs,
     schedules::Schedule,
 };
@@ -120,6 +121,8 @@ pub use worker::admission::Admission;
 #[doc(hidden)]
 #[expect(deprecated, reason = "the old name stays available")]
 pub use worker::slots::{Places, Slots};
+#[doc(hidden)]
+pub use worker::turns::Turns;
 pub use worker::{
     Worker,
     approval::Approval,

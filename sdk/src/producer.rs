@@ -17,6 +17,7 @@ mod buffer_pool;
 mod congestion;
 mod dedup;
 pub(crate) mod delivery;
+mod id_window;
 mod in_flight;
 pub(crate) mod lane;
 mod layout;

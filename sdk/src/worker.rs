@@ -26,6 +26,7 @@ mod second_group;
 mod settlement;
 mod shared;
 pub(crate) mod slots;
+pub(crate) mod turns;
 
 use std::{
     collections::VecDeque,
@@ -58,6 +59,7 @@ use self::{
     settlement::{SettleRequest, Settlement, settle},
     shared::Shared,
     slots::Slots,
+    turns::Turns,
 };
 use crate::{error::Error, jobs::format::check_format, session::Session};
 
@@ -97,6 +99,8 @@ pub struct Worker {
     format: u32,
     is_group_named: bool,
     slots: Slots,
+    /// Set if it leases only on request.
+    turns: Option<Turns>,
     stop: watch::Sender<bool>,
 }
 
@@ -114,6 +118,7 @@ impl Worker {
         replays: Replays,
         schemas: Vec<String>,
         registration: Option<&wire::OperatorRegistration>,
+        turn_size: Option<usize>,
     ) -> Result<Self, Error> {
         options.check()?;
         let is_in_app = registration.is_some_and(|it| !it.app.is_empty());
@@ -167,6 +172,7 @@ impl Worker {
             group: queue.group.as_str().into(),
             jobs: sender.downgrade(),
             can_complete: false.into(),
+            download_count: Arc::default(),
             next_jobs: NextJobs::new(slots.clone()),
             watches_cancelled: watch::Sender::new(()),
         });
@@ -179,7 +185,8 @@ impl Worker {
         let (stop, stopped) = watch::channel(false);
         let isolation_timeout = Some(options.lease);
         let is_group_named = options.group != DEFAULT_GROUP;
-        let poller = Poller::new(shared.clone(), description, slots.clone(), sender, registration.is_some());
+        let (turns, gate) = turn_size.map(turns::channel).unzip();
+        let poller = Poller::new(shared.clone(), description, slots.clone(), sender, registration.is_some(), gate);
         tokio::spawn(poller.run(stopped));
         let ready = VecDeque::new();
         let may_retry = description.attempts_max != 1;
@@ -196,6 +203,7 @@ impl Worker {
             format: description.format,
             is_group_named,
             slots,
+            turns,
             stop,
         })
     }
@@ -378,6 +386,36 @@ impl Worker {
         &self.slots
     }
 
+    /// Set for a [`crate::Client::turn_worker`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn turns(&self) -> Option<Turns> {
+        self.turns.clone()
+    }
+
+    /// For a [`crate::Client::turn_worker`]: waits until asking for a job will probably get one. False once it has stopped.
+    #[doc(hidden)]
+    pub async fn wanted(&mut self) -> Result<bool, Error> {
+        let Some(mut turns) = self.turns() else { return Ok(true) };
+        let slots = self.slots.free().clone();
+        while self.ready.is_empty() {
+            self.stop_if_denied()?;
+            self.failed.clone().map_or(Ok(()), Err)?;
+            let demand = async { slots.acquire().await.is_ok() && turns.demand().await };
+            let received = tokio::select! {
+                biased;
+                received = self.jobs.recv() => received,
+                true = demand => break,
+            };
+            match received.map(|received| self.accept(received)) {
+                None => return Ok(false),
+                Some(Err(error)) if error.is_transient() => self.warn_of_outage(&error),
+                Some(accepted) => accepted?,
+            }
+        }
+        Ok(true)
+    }
+
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `slots`")]
     #[must_use]
@@ -496,12 +534,23 @@ impl Worker {
 
     /// Waits until a job is ready; `false` when the worker is stopped.
     async fn fill(&mut self) -> Result<bool, Error> {
+        let mut has_had_turn = false;
         while self.ready.is_empty() {
             if let Some(error) = &self.failed {
                 return Err(error.clone());
             }
             self.shared.second_group.set_named(self.is_group_named);
             let awaited = Awaited::new(&self.shared.leases);
+            if let Some(turns) = &self.turns
+                && self.shared.download_count.load(Ordering::SeqCst) == 0
+                && self.jobs.is_empty()
+            {
+                if std::mem::replace(&mut has_had_turn, true) {
+                    return Ok(false);
+                }
+                turns.take().await;
+                continue;
+            }
             let received = self.jobs.recv().await;
             drop(awaited);
             let Some(received) = received else { return Ok(false) };

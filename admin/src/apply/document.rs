@@ -54,6 +54,7 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "large_payloads",
             "require_silence",
             "require_idempotence",
+            "job_ids",
         ],
         (Kind::Schedule, "spec") => return super::schedule::keys(),
         (Kind::Topic, "budget") => &["runs", "joules", "seconds"],

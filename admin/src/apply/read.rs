@@ -181,6 +181,7 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         large_payloads: document.optional("queue.large_payloads", boolean)?,
         require_silence: document.optional("queue.require_silence", boolean)?,
         require_idempotence: document.optional("queue.require_idempotence", boolean)?,
+        job_ids: document.optional("queue.job_ids", parse_concurrency)?,
     };
     let schedule = |item: &Document| Ok((item.required("name", text)?, super::schedule::read(item)?));
     let schedules = document.schedules()?.iter().map(schedule).collect::<Result<_, Error>>()?;

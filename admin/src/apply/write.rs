@@ -33,6 +33,7 @@ pub fn topic(topic: &Topic) -> Fields {
         large_payloads,
         require_silence,
         require_idempotence,
+        job_ids,
     } = *queue;
     let count = |count: u32| (count > 0).then(|| count.to_string());
     let per_period = |rate: wire::Rate| (rate.count > 0).then(|| format_rate(rate));
@@ -74,6 +75,7 @@ pub fn topic(topic: &Topic) -> Fields {
         ("queue.large_payloads", large_payloads.and_then(switch)),
         ("queue.require_silence", require_silence.and_then(switch)),
         ("queue.require_idempotence", require_idempotence.and_then(switch)),
+        ("queue.job_ids", job_ids.and_then(count)),
     ]);
     fields.extend(kafka::beyond_native(config).into_iter().map(|(name, value)| (format!("kafka.{name}"), value)));
     fields

@@ -87,6 +87,9 @@ pub async fn schema(command: SchemaCommand) -> Result<(), Failure> {
             if schema.definition.contains(r#""format":""#) {
                 eprintln!("arqon: warning: `format` is an annotation, and is not checked; use `pattern`");
             }
+            if schema.definition.contains(r#""nullable":true"#) {
+                eprintln!("arqon: warning: OpenAPI's `nullable` is ignored; to allow null, add \"null\" to `type`");
+            }
             apply(&target, wire::SchemasChange { add: vec![schema], ..Default::default() }).await
         }
         SchemaCommand::Remove(target) => {

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use arqon_sdk::{Client, JobOutcome, NewEvent, Producer, WorkerOptions};
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::running::{Cluster, documents, fail, succeed};
+use crate::running::{Cluster, documents, fail, run, succeed};
 
 /// Submits eight jobs with ids, and returns their locations.
 async fn submit_ids(producer: &Producer) -> Vec<(u32, u64)> {
@@ -101,19 +102,27 @@ fn a_dead_letter_whose_ordered_key_has_moved_does_not_hold_up_the_others() {
     let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
     succeed(&mut arqon("topic create a.jobs --attempts-max 1"), b"");
     // Of four partitions, "z" belongs to the first and "a" to the last.
-    for key in ["a", "z"] {
+    for key in ["a", "z", "a"] {
         succeed(&mut arqon(&format!("publish a.jobs --key {key} --in-order")), b"job");
     }
     succeed(&mut arqon("work a.jobs --group g --until-empty --exec false"), b"");
     succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
     succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
-    assert!(fail(&mut arqon("dead retry a.jobs --yes"), b"", 1).contains("cannot retry job a.jobs/0/0"));
+    let output = run(&mut arqon("dead retry a.jobs --yes --json"), b"");
+    let retried: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((output.status.code(), &retried["count"], &retried["refused"]), (Some(1), &1.into(), &2.into()));
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("job a.jobs/0/0") && error.contains("job a.jobs/0/2"), "{error}");
     let open = succeed(&mut arqon("dead list a.jobs"), b"");
     assert!(open.contains("a.jobs/0/0") && !open.contains("a.jobs/0/1"), "{open}");
+
+    assert_eq!(documents(&mut arqon("job retry a.jobs --yes --json"), b"")[0]["separate"], 2);
+    assert!(!succeed(&mut arqon("dead list a.jobs"), b"").contains("a.jobs/0/"));
+    assert_eq!(documents(&mut arqon("work a.jobs --group g --until-empty --exec cat --json"), b"").len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_job_whose_ordered_key_has_moved_does_not_hold_up_the_others() {
+async fn a_failed_job_whose_ordered_key_has_moved_is_retried_once_in_the_partition_of_its_key() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("data"));
     let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
@@ -125,9 +134,11 @@ async fn a_failed_job_whose_ordered_key_has_moved_does_not_hold_up_the_others() 
     succeed(&mut arqon("work a.jobs --group g --until-empty --retry-on 75 --exec false"), b"");
     succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
     succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
-    let error = fail(&mut arqon("job retry a.jobs --yes"), b"", 1);
-    assert!(error.contains("cannot retry job a.jobs/0/0") && error.contains("at least 2 of 3"), "{error}");
-    assert_eq!(documents(&mut arqon("topic describe a.jobs --json"), b"")[0]["leaders"][0]["log_end"], 5);
+    let retried = documents(&mut arqon("job retry a.jobs --yes --json"), b"").remove(0);
+    assert_eq!((&retried["count"], &retried["separate"]), (&3.into(), &1.into()), "{retried}");
+    assert_eq!(documents(&mut arqon("job retry a.jobs --yes --json"), b"")[0]["matched"], 0);
+    let leaders = &documents(&mut arqon("topic describe a.jobs --json"), b"")[0]["leaders"];
+    assert_eq!((&leaders[0]["log_end"], &leaders[3]["log_end"]), (&5.into(), &1.into()));
 }
 
 /// Each new job overtakes the old one of its key, so the two partitions would deadlock if they waited for each other.
@@ -168,7 +179,7 @@ fn keys_spread_only_over_a_multiple_of_their_partitions() {
 }
 
 #[test]
-fn a_follow_up_is_not_retried_after_its_member_was_refused() {
+fn a_follow_up_is_not_retried_after_its_member_became_a_separate_job() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("data"));
     let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
@@ -183,7 +194,9 @@ fn a_follow_up_is_not_retried_after_its_member_was_refused() {
     succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --yes"), b"");
     let log_end = || documents(&mut arqon("topic describe b.jobs --json"), b"")[0]["leaders"][0]["log_end"].as_u64();
     let before = log_end().unwrap();
-    let error = fail(&mut arqon("job retry b.jobs --pipeline --yes"), b"", 1);
-    assert!(error.contains("cannot retry job a.jobs/0/0") && error.contains("may depend on it: 1"), "{error}");
+    let output = run(&mut arqon("job retry b.jobs --pipeline --yes"), b"");
+    assert_eq!(output.status.code(), Some(1));
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("separate jobs") && error.contains("may depend on those: 1"), "{error}");
     assert_eq!(log_end(), Some(before));
 }

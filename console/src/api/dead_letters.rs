@@ -116,14 +116,27 @@ pub(super) async fn change(call: Call) -> Result<Value, Error> {
         check_fired(&call, listed, &selected).await?;
     }
     let mut changed = 0;
+    let mut refusals = Vec::new();
     for (partition, ranges) in selected {
         let mut rest = ranges.into_iter().flatten().peekable();
         while rest.peek().is_some() {
             let offsets = rest.by_ref().take(DEAD_LETTER_COUNT_MAX).collect();
-            let request = wire::HandleDeadLettersRequest { topic: topic.to_owned(), partition, offsets, retry };
+            let request = wire::HandleDeadLettersRequest {
+                topic: topic.to_owned(),
+                partition,
+                offsets,
+                retry,
+                lists_refusals: true,
+            };
             let handled = control!(call, handle_dead_letters, request).await;
-            changed += u64::from(handled.map_err(|error| partial(error, changed))?.count);
+            let handled = handled.map_err(|error| partial(error, changed))?;
+            changed += u64::from(handled.count);
+            refusals.extend(handled.refusals);
         }
+    }
+    if let Some(first) = refusals.first() {
+        let message = format!("{} ({} refused in all)", first.message, refusals.len());
+        return Err(partial(tonic::Status::invalid_argument(message), changed));
     }
     Ok(json!({ "changed": changed }))
 }

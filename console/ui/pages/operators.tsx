@@ -209,6 +209,7 @@ export function Operators(): JSX.Element {
                 },
                 { title: "Schemas", cell: (row) => row.supported_schemas.join(", ") },
                 { title: "Running", kind: "number", cell: (row) => <Count of={row.running_jobs} /> },
+                { title: "Waits for", cell: (row) => row.waits_for },
                 { title: "Heartbeat", cell: (row) => <Ago ms={row.last_heartbeat_ms} /> },
               ]}
             />

@@ -78,6 +78,7 @@ function Partitions({
               "Require silence":
                 topic.exclusive && (topic.queue?.require_silence ? "on: no job starts while a pulse is open" : "off"),
               "Require idempotence": topic.exclusive && (topic.queue?.require_idempotence ? "on" : "off"),
+              "Job ids remembered": topic.queue?.job_ids || undefined,
               Concurrency: topic.queue?.concurrency || undefined,
               "Rate limit": rateLimit(topic.queue?.rate),
               "Concurrency per key": topic.queue?.key_concurrency || undefined,

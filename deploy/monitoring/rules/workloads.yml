@@ -31,6 +31,14 @@ groups:
           summary: '{{ $labels.tenant }}/{{ $labels.topic }} (group "{{ $labels.group }}") is paused, and a job has waited for over six hours'
           runbook_url: docs/operating/runbook.md#arqonqueuepaused
 
+      - alert: ArqonJobIdsForgottenEarly
+        expr: min by (arqon_cluster, tenant, topic) (arqon_queue_job_id_window_seconds) < 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Queue {{ $labels.tenant }}/{{ $labels.topic }} forgets job ids within a day
+          runbook_url: docs/operating/runbook.md#arqonjobidsforgottenearly
+
       - alert: ArqonScheduleOverdue
         expr: max by (arqon_cluster, tenant, schedule) (arqon_schedule_overdue_seconds) > 10
         for: 15m

@@ -356,6 +356,21 @@ tests:
     alert_rule_test:
       - {alertname: ArqonOperatorCredentialRejected, eval_time: 15m, exp_alerts: []}
 
+  - name: ArqonJobIdsForgottenEarly fires while the window is under a day
+    interval: 1m
+    input_series:
+      - {series: 'arqon_queue_job_id_window_seconds{tenant="a", topic="pay.jobs"}', values: 86400x10 60x20 86400x10}
+    alert_rule_test:
+      - alertname: ArqonJobIdsForgottenEarly
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: a, topic: pay.jobs}
+            exp_annotations:
+              summary: Queue a/pay.jobs forgets job ids within a day
+              runbook_url: docs/operating/runbook.md#arqonjobidsforgottenearly
+      - {alertname: ArqonJobIdsForgottenEarly, eval_time: 10m, exp_alerts: []}
+      - {alertname: ArqonJobIdsForgottenEarly, eval_time: 40m, exp_alerts: []}
+
   - name: ArqonScheduleOverdue fires until the firing is made
     interval: 1m
     input_series:

@@ -277,6 +277,8 @@ pub struct QueueSettings {
     pub require_silence: bool,
     #[prost(bool, tag = "8")]
     pub require_idempotence: bool,
+    #[prost(uint32, tag = "9")]
+    pub job_ids: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rate {
@@ -303,6 +305,8 @@ pub struct QueueSettingsChange {
     pub require_silence: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "8")]
     pub require_idempotence: ::core::option::Option<bool>,
+    #[prost(uint32, optional, tag = "9")]
+    pub job_ids: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Schedule {
@@ -683,6 +687,8 @@ pub struct JobStamp {
     pub foreign_members: bool,
     #[prost(bool, tag = "25")]
     pub step: bool,
+    #[prost(uint32, tag = "26")]
+    pub id_count_max: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobOrigin {
@@ -1273,6 +1279,8 @@ pub struct Produced {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "7")]
     pub batch_limit: ::core::option::Option<BatchLimit>,
+    #[prost(uint64, optional, tag = "8")]
+    pub job_id_window_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownJob {
@@ -1399,13 +1407,17 @@ pub struct HandleDeadLettersRequest {
     pub offsets: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, tag = "4")]
     pub retry: bool,
+    #[prost(bool, tag = "5")]
+    pub lists_refusals: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HandleDeadLettersResponse {
     #[prost(uint32, tag = "1")]
     pub count: u32,
     #[prost(uint64, repeated, tag = "2")]
     pub jobs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "3")]
+    pub refusals: ::prost::alloc::vec::Vec<Error>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeTopic {
@@ -2823,4 +2835,6 @@ pub struct OperatorHeartbeat {
     pub leaving: bool,
     #[prost(string, tag = "4")]
     pub instance: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub waits_for: ::prost::alloc::string::String,
 }

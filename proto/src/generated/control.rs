@@ -1413,6 +1413,8 @@ pub struct JobsState {
     pub expiring: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "30")]
     pub pins: ::prost::alloc::vec::Vec<PinState>,
+    #[prost(uint32, tag = "31")]
+    pub id_count_max: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PinState {
@@ -4339,6 +4341,8 @@ pub struct OperatorStatus {
     pub last_heartbeat_ms: u64,
     #[prost(uint32, tag = "4")]
     pub running_jobs: u32,
+    #[prost(string, tag = "5")]
+    pub waits_for: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddPolicyRequest {
@@ -10425,6 +10429,45 @@ pub mod open_jobs_answer {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MovedKeysRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub worker_group: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(uint32, tag = "4")]
+    pub partition_count: u32,
+    #[prost(uint64, tag = "5")]
+    pub start: u64,
+    #[prost(uint64, tag = "6")]
+    pub end: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MovedKeys {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "3")]
+    pub searched_end: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MovedKeysAnswer {
+    #[prost(oneof = "moved_keys_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<moved_keys_answer::Answer>,
+}
+/// Nested message and enum types in `MovedKeysAnswer`.
+pub mod moved_keys_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Found(super::MovedKeys),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindResultsRequest {
     #[prost(uint64, tag = "1")]
     pub group: u64,
@@ -10596,6 +10639,8 @@ pub struct DeadLettersRequest {
     pub retry: bool,
     #[prost(string, tag = "4")]
     pub jobs_topic: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub lists_refusals: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeadLettersAnswer {

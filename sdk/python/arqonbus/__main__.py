@@ -7,14 +7,26 @@ import json
 import os
 import socket
 import sys
-from contextlib import redirect_stdout
+from contextlib import ExitStack, redirect_stdout
+from pathlib import Path
 
+from ._admin_port import Access, AdminPort
+from .capacity.member import Capacity
+from .capacity.metrics import PoolMetrics
 from .errors import BusError, Invalid
 from .tasks.serving import load, serve
-from .tasks.supervisor import SOCKET_VARIABLE, supervise
+from .tasks.supervisor import SOCKET_VARIABLE, Members, inherited_member, supervise
 
 PROCESS_COUNT_MAX = 1_024
 APP_HELP = "the module or file, and the name of its App (default: app)"
+
+
+def parse_offer(text: str) -> tuple[str, float]:
+    name, _, amount = text.partition("=")
+    try:
+        return name, float(amount)
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text!r} is not NAME=AMOUNT, such as gpu=2") from None
 
 
 def parse() -> argparse.Namespace:
@@ -30,6 +42,26 @@ def parse() -> argparse.Namespace:
     add = worker.add_argument
     add("app", metavar="MODULE:APP", help=APP_HELP)
     add("--processes", type=int, default=1, metavar="N", help="number of processes, to use N cores (default: 1)")
+    add(
+        "--concurrency",
+        type=int,
+        metavar="N",
+        help="most calls at once, of all tasks and processes (default: no limit)",
+    )
+    add(
+        "--offer",
+        type=parse_offer,
+        action="append",
+        default=[],
+        metavar="NAME=AMOUNT",
+        help="an amount that tasks use, such as gpu=2; may be repeated",
+    )
+    add(
+        "--pool",
+        metavar="NAME",
+        help="share the offers with this machine's workers that give the same name or directory",
+    )
+    add("--admin-listen", metavar="IP:PORT", help="serve the metrics of these limits on a loopback address")
     add("--task", action="append", default=[], metavar="NAME", help="run only this task; may be repeated")
     add("--label", action="append", default=[], help="a label that tasks and jobs may need; may be repeated")
     add("--replays", choices=("no", "also", "only"), help="whether to take replayed jobs (default: as each task says)")
@@ -53,7 +85,24 @@ def parse() -> argparse.Namespace:
         worker.error(f"--processes is {arguments.processes}; expected 1 to {PROCESS_COUNT_MAX}")
     if not arguments.drain >= 0:
         worker.error(f"--drain is {arguments.drain}; expected 0 or more seconds")
+    if len(dict(arguments.offer)) < len(arguments.offer):
+        worker.error("--offer names an amount twice")
     return arguments
+
+
+def run_worker(arguments: argparse.Namespace) -> int:
+    if arguments.concurrency is None and not (arguments.offer or arguments.pool or arguments.admin_listen):
+        return supervise(arguments.processes, arguments.drain)
+    with ExitStack() as stack:
+        capacity = stack.enter_context(Capacity.open(arguments.concurrency, dict(arguments.offer), arguments.pool))
+        members = Members(capacity)
+        if arguments.admin_listen:
+            access = Access({"admin_listen": arguments.admin_listen}, Path())
+            if access.is_health_only:
+                raise Invalid("--admin-listen needs a loopback address", "INVALID", field="admin_listen")
+            port = stack.enter_context(AdminPort(access, PoolMetrics(members.pool, capacity, members.descriptors)))
+            print(f"arqonbus: metrics at http://{port.address}/metrics", file=sys.stderr)
+        return supervise(arguments.processes, arguments.drain, members)
 
 
 def print_schema(arguments: argparse.Namespace) -> None:
@@ -73,9 +122,9 @@ def main() -> int:
         if arguments.command == "schema":
             print_schema(arguments)
         elif (descriptor := os.environ.pop(SOCKET_VARIABLE, None)) is None:
-            return supervise(arguments.processes, arguments.drain)
+            return run_worker(arguments)
         else:
-            serve(arguments, socket.socket(fileno=int(descriptor)))
+            serve(arguments, socket.socket(fileno=int(descriptor)), inherited_member())
     except BusError as problem:
         print(f"arqonbus: {problem}", file=sys.stderr)
         return os.EX_TEMPFAIL if problem.retryable else os.EX_CONFIG

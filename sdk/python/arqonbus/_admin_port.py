@@ -15,14 +15,11 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Generic, Protocol, Self, TypeVar
 
 from ._core import certificate_refusal
 from .connection import logger
 from .errors import Invalid
-
-if TYPE_CHECKING:
-    from ._metrics import Metrics
 
 CONNECTION_COUNT_MAX = 32
 REQUEST_TIMEOUT = 5.0
@@ -31,6 +28,15 @@ TOKEN = re.compile(r"[!-~]{16,}")
 LOCALHOST = ("127.0.0.1", "::1", "::ffff:127.0.0.1")
 METRICS_TYPE = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 HEALTH_ONLY = "the admin port serves only /healthz and /readyz; metrics need both TLS and a token file"
+
+
+class Metrics(Protocol):
+    def text(self) -> str: ...
+
+    def not_ready(self) -> str: ...
+
+
+M = TypeVar("M", bound=Metrics)
 
 
 def _invalid(key: str, problem: str) -> Invalid:
@@ -117,13 +123,13 @@ class Access:
         return HTTPStatus.UNAUTHORIZED, "the token is missing or wrong; send it as `Authorization: Bearer TOKEN`"
 
 
-class AdminPort(socketserver.ThreadingTCPServer):
+class AdminPort(socketserver.ThreadingTCPServer, Generic[M]):
     """Answers `GET /metrics`, `/healthz` and `/readyz` inside a `with` block."""
 
     allow_reuse_address = daemon_threads = True
     request_queue_size = 128
 
-    def __init__(self, access: Access, metrics: Metrics) -> None:
+    def __init__(self, access: Access, metrics: M) -> None:
         self.access, self.metrics = access, metrics
         self._connections: list[socket.socket] = []
         self.address_family = socket.AF_INET6 if access.ip.version == 6 else socket.AF_INET
@@ -160,7 +166,7 @@ class AdminPort(socketserver.ThreadingTCPServer):
 
 
 class _Request(BaseHTTPRequestHandler):
-    server: AdminPort
+    server: AdminPort[Metrics]
 
     def do_GET(self) -> None:
         access, metrics = self.server.access, self.server.metrics

@@ -184,6 +184,7 @@ class Client:
         silence: Silence | None = None,
         schemas: Sequence[str] = (),
         operator_limits: tuple[int, float] = ...,
+        turn_size: int | None = None,
     ) -> Pending[Worker]:
         """Opens a worker.
 
@@ -504,6 +505,13 @@ class Worker:
         self, timeout: float | None = None, count_max: int = 1, linger: float | None = None
     ) -> Pending[bool | None]:
         """Retries through outages. If the bus rejects the worker, the error is raised in every waiter."""
+    @property
+    def has_demand(self) -> bool:
+        """With a `turn_size`: whether the queue has a job. It is briefly false whenever that is checked again."""
+    def wanted(self) -> Pending[bool | None]:
+        """With a `turn_size`, waits for demand. `ready` then leases that many jobs at most, and does not wait for them."""
+    def put_back(self) -> Pending[None]:
+        """Returns the leased jobs that have not been taken."""
     def prefetch(self, count: int) -> None:
         """Leases `count` jobs beyond the parallelism, unless the queue has limits or is fair."""
     def stop(self) -> None:
@@ -738,6 +746,7 @@ class Presence:
     def instance(self) -> str:
         """Identifies this process. Use it as the `name` of its workers."""
     def set_running(self, count: int) -> None: ...
+    def set_waits_for(self, amounts: str) -> None: ...
     def count_jobs_of(self, worker: Worker) -> None:
         """Also reports the jobs that the application holds from this worker as running."""
     def register(self) -> Pending[None]:
@@ -790,6 +799,9 @@ class Topic:
         """What the topic holds, such as `jobs` or `results`."""
     @property
     def _has_job_logs(self) -> bool: ...
+    @property
+    def _app_versions(self) -> list[str]:
+        """Each `APP@VERSION` that gets the queue's new jobs."""
     @property
     def partitioner(self) -> str:
         """The hash that maps keys to partitions: `xxh3`, or Kafka's `murmur2`."""

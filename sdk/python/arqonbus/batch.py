@@ -50,12 +50,18 @@ class WorkerLoop:
     async def work(self) -> None:
         """Returns once the worker has stopped."""
         try:
-            while jobs := self._take() or await self._gather():
-                await (self._process(jobs) if self._is_blocking else self._spawn(jobs))
+            while await self._step():
+                pass
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException as problem:  # noqa: BLE001 - `run_forever` raises it
             self._run.fail(problem)
+
+    async def _step(self) -> bool:
+        """Takes and processes one batch. Returns whether the worker goes on."""
+        if jobs := self._take() or await self._gather():
+            await (self._process(jobs) if self._is_blocking else self._spawn(jobs))
+        return bool(jobs)
 
     async def _spawn(self, jobs: list[_core.Job]) -> None:
         """Processes the jobs in a task of their own, and waits until a slot is free for the next ones."""

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from . import _core
+from . import _core, waits
 from ._effects import require_effects
 from .dispatcher import outcome
 from .errors import JobFailed, NoResult
@@ -94,7 +94,8 @@ class JobHandle(HandleBase):
         Raises `JobFailed` (which carries the result) if the job failed, `NoResult` if it ended without a result, or
         `TimedOut`.
         """
-        return result_of(self._core.result().wait(timeout))
+        with waits.for_job(self.location[0]):
+            return result_of(self._core.result().wait(timeout))
 
     def status(self) -> JobState:
         """Returns the job's state, worker, progress and needs, why it waits, and the reasons for failed attempts."""
@@ -134,7 +135,8 @@ class AsyncJobHandle(HandleBase):
 
     async def result(self) -> _core.Event:
         """See `JobHandle.result`."""
-        return result_of(await outcome(self._core.result()))
+        with waits.for_job(self.location[0]):
+            return result_of(await outcome(self._core.result()))
 
     async def status(self) -> JobState:
         """See `JobHandle.status`."""

@@ -24,6 +24,7 @@ from .reports import JobProgress, Reporting
 from .worker import Replay
 
 if TYPE_CHECKING:
+    from .capacity.claims import Claim
     from .running import Run, Subscription
     from .subprocesses import Subprocesses
     from .sweep_base import SweepBase
@@ -161,6 +162,7 @@ class Execution:
     """The state of one job while its handler runs."""
 
     subprocesses: Subprocesses | None = None
+    claim: Claim | None = None
     has_returned = False
     """Set on the first job of a call once the handler has ended. Tasks that it created may still have its context."""
     tests_effects = False
@@ -496,6 +498,13 @@ class MessageBase(Reporting):
     def has_effects(self) -> bool:
         """`False` in a replay that was started without `--allow-effects`. Such a job cannot fire and must use a simulator."""
         return self.replay is None or self.replay.effects
+
+    @property
+    def devices(self) -> tuple[int, ...]:
+        """For a task that `uses` `gpu`: the indexes of the devices that this call has. In a direct call, the first."""
+        if not isinstance(self._execution, Execution):
+            return (0,)
+        return () if self._execution.claim is None else tuple(self._execution.claim.devices)
 
     @property
     def is_lost(self) -> bool:

@@ -6,6 +6,7 @@ pydantic's own schemas describe pydantic's JSON. They would refuse tagged values
 from __future__ import annotations
 
 import importlib
+import re
 from collections.abc import Mapping
 from datetime import date, datetime, time
 from enum import Flag
@@ -24,6 +25,8 @@ DATE = "[0-9]{4}-?([0-9]{2}-?[0-9]{2}|W[0-9]{2}(-?[0-9])?)"
 TIME = "[0-9]{2}[0-9:.,+Zz-]*"
 TIME_PATTERNS = {datetime: f"^{DATE}(.{TIME})?$", date: f"^{DATE}$", time: f"^T?{TIME}$"}
 UUID_PATTERN = "^(urn:uuid:|[{])?([0-9a-fA-F]{4}-?){8}[}]?$"
+UNPORTABLE_PATTERN = re.compile(r"\\[wWdDsSbBAZzpPN0-9]|\(\?[^:]")
+"""Classes that mean ASCII in JSON Schema and Unicode in Python, flags, look-around and back-references."""
 BASE64_PATTERN = "^[A-Za-z0-9+/]*={0,2}$"
 CHECKED_DIMENSION_COUNT = 3
 """The elements of arrays with more dimensions are left to the worker."""
@@ -100,6 +103,15 @@ class Generator(GenerateJsonSchema):
         if _has_custom_form(schema):
             schema = core_schema.any_schema(ref=schema.get("ref"))
         return super().generate_inner(schema)
+
+    def str_schema(self, schema: Any) -> Schema:
+        """Leaves a pattern to the worker if the bus would read it differently."""
+        pattern = schema.get("pattern", "")
+        is_compiled = isinstance(pattern, re.Pattern)
+        has_flags = is_compiled and pattern.flags != re.UNICODE
+        if has_flags or UNPORTABLE_PATTERN.search(pattern.pattern if is_compiled else pattern):
+            schema = {name: value for name, value in schema.items() if name != "pattern"}
+        return super().str_schema(schema)
 
     def handle_invalid_for_json_schema(self, schema: Any, error_info: str) -> Schema:
         return {}

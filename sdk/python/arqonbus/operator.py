@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypedDict, Unpa
 
 from . import _core, background
 from .batch import WorkerLoop
+from .capacity.loop import SharingLoop
 from .connection import Connection, logger
 from .errors import BusError, Invalid
 from .event import Seconds, seconds
@@ -40,6 +41,7 @@ from .worker import labels_of
 
 if TYPE_CHECKING:
     from .aio import AsyncBusClient
+    from .capacity.member import Share
     from .client import BusClient
 
 Handler = Callable[["BusClient", JobMessage], object]
@@ -194,6 +196,8 @@ class Operator:
         self.results_topics: set[str] = set()
         self.run: Run | None = None
         self.ended: Run | None = None
+        self.share: Share | None = None
+        """For a task whose calls need room."""
         self._connection = connection
         self._registration: dict[str, Any] = {}
         self._provenance: tuple[str | None, str | None, str | None] = (None, None, None)
@@ -370,7 +374,7 @@ class Operator:
             if routes.default.batch_size and not routes.default.is_exclusive:
                 # The next batch is leased while the handlers run and their results are written.
                 worker.prefetch(routes.default.batch_size)
-        self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait)
+        self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait, self.share)
         return self.run
 
     def restart(self, runs: Sequence[Run]) -> Run | None:
@@ -460,7 +464,9 @@ class Operator:
         if schemas and ANY_SCHEMA in routes.by_schema:
             # The worker's list overrides the registration's, which the handler without a schema still serves.
             schemas.update(self._registration.get("supported_schemas", ()))
-        parallelism = min(job_count_max * (subscription.batch_size or 1), HELD_JOBS_MAX)
+        size = subscription.batch_size or 1
+        # The turns limit such a worker. Its extra slots are for jobs whose results are being stored.
+        parallelism = min(job_count_max * size * (2 if self.share else 1), HELD_JOBS_MAX)
         return self._connection.core.worker(
             subscription.topic,
             group=options.get("group"),
@@ -475,6 +481,7 @@ class Operator:
             schemas=sorted(schemas),
             operator_limits=self.limits_of(self._registration["operator_id"]),
             silence=serve_hook(subscription.topic, options.get("silence")),
+            turn_size=size if self.share else None,
         )
 
     async def close(self, wait: Wait) -> None:
@@ -523,6 +530,8 @@ class OperatorBase:
             raise NoJob(f"{topic} only accepts job results: {advice}", "NO_JOB", field="topic")
 
     def _loops(self, run: Run) -> list[WorkerLoop]:
+        if run.share is not None:
+            return [SharingLoop(self, run, routes, worker, run.share) for routes, worker in run.workers]
         return [WorkerLoop(self, run, routes, worker) for routes, worker in run.workers]
 
 

@@ -36,6 +36,8 @@ class QueueChange(TypedDict, total=False):
     """Exclusive queues: no job starts while a pulse is open."""
     require_idempotence: bool
     """Exclusive queues: refuses a job with neither a producer sequence nor a job id, whose retry could fire twice."""
+    job_ids: int
+    """How many job ids each partition remembers, for a day at most: 200,000 (the default) to 2,000,000."""
 
 
 @dataclass(frozen=True)
@@ -50,6 +52,8 @@ class QueueSettings:
     large_payloads: bool
     require_silence: bool = False
     require_idempotence: bool = False
+    job_ids: int | None = None
+    """`None` for the default."""
 
 
 def _plain(change: QueueChange) -> dict[str, Any]:
@@ -64,6 +68,8 @@ def _plain(change: QueueChange) -> dict[str, Any]:
             if value is not None and not (isinstance(value, int) and 0 < value < 1 << 32):
                 raise Invalid(f"{name} is {value!r}; expected 1 or more, or None for no limit", "INVALID", field=name)
             plain[name] = value or 0
+        elif name == "job_ids" and not (isinstance(value, int) and 0 < value < 1 << 32):
+            raise Invalid(f"job_ids is {value!r}; expected 200,000 to 2,000,000", "INVALID", field=name)
         else:
             plain[name] = value
     return plain

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from . import _core
 from .connection import logger
@@ -16,6 +16,9 @@ from .errors import TimedOut
 from .handlers import ANY_SCHEMA
 from .job import Execution, Wait, blocking
 from .signals import is_main_thread, stop_handlers
+
+if TYPE_CHECKING:
+    from .capacity.member import Share
 
 
 @dataclass
@@ -102,9 +105,11 @@ class Run:
         drain: float,
         wakeup: threading.Event,
         wait: Wait,
+        share: Share | None = None,
     ) -> None:
         """`wakeup` is set when a timed-out handler returns."""
         self.wait = wait
+        self.share = share
         self.process = os.getpid()
         self.workers = workers
         self.drain = drain
@@ -147,6 +152,9 @@ class Run:
             self._report_running()
         if execution.has_timed_out:
             self._wakeup.set()
+
+    def set_waits_for(self, amounts: str) -> None:
+        self._presence.set_waits_for(amounts)
 
     def _report_running(self) -> None:
         # Repeats if another thread has changed the count. A contended lock would force a thread switch for every job.

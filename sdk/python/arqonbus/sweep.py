@@ -10,7 +10,7 @@ from functools import cached_property
 from types import TracebackType
 from typing import Any, Self
 
-from . import _core, tables
+from . import _core, tables, waits
 from ._effects import require_effects
 from .job import run_blocking
 from .progress import QUIET_SECONDS
@@ -42,7 +42,7 @@ class Sweep(SweepBase):
 
     async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
         selector = _selector_for(mailbox)
-        with self._interrupts.allowed():
+        with waits.for_job(self.topic), self._interrupts.allowed():
             if not selector.select(QUIET_SECONDS):
                 self._line.draw()
                 while not selector.select(QUIET_SECONDS):
@@ -110,7 +110,8 @@ class AsyncSweep(SweepBase):
         stop_watching = watch(loop, mailbox.fileno(), readable.set)
         line = loop.call_later(QUIET_SECONDS, self._line.draw)
         try:
-            await readable.wait()
+            with waits.for_job(self.topic):
+                await readable.wait()
         finally:
             line.cancel()
             stop_watching()

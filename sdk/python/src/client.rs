@@ -283,7 +283,7 @@ impl Client {
     #[pyo3(signature = (
         topic, *, group = None, default_group = None, name = None, operator_id = None, parallelism = 4, lease = None,
         replays = "no", keeps_slots = false, instance = None, labels = Vec::new(), silence = None,
-        schemas = Vec::new(), operator_limits = (0, 0.0)
+        schemas = Vec::new(), operator_limits = (0, 0.0), turn_size = None
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn worker(
@@ -302,6 +302,7 @@ impl Client {
         silence: Option<&Silence>,
         schemas: Vec<String>,
         operator_limits: (u64, f64),
+        turn_size: Option<usize>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let hook = silence.and_then(Silence::take);
@@ -325,7 +326,7 @@ impl Client {
                 true => Some(Gateway::open(client.clone(), &topic, &options, replays, hook).await?),
                 false => None,
             };
-            let mut worker = client.schema_worker(&topic, options, replays, schemas).await?;
+            let mut worker = client.turn_worker(&topic, options, replays, schemas, turn_size).await?;
             worker.set_labels(labels)?;
             let (max_runs, max_energy_joules) = operator_limits;
             worker.check_operator_limits(max_runs, max_energy_joules);

@@ -38,6 +38,7 @@ struct Operator {
 struct State {
     /// The number of jobs in handlers.
     running: AtomicU32,
+    waits_for: Mutex<String>,
     /// Workers that the application drives itself. The jobs that it holds count as running.
     workers: Mutex<Vec<Weak<worker::Shared>>>,
     /// Announcements that were not written.
@@ -49,6 +50,10 @@ impl OperatorState for State {
         let workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
         let held_count: usize = workers.iter().filter_map(Weak::upgrade).map(|worker| worker.running_count()).sum();
         self.running.load(Ordering::Relaxed) + held_count as u32
+    }
+
+    fn waits_for(&self) -> String {
+        self.waits_for.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn announced(&self, is_written: bool) {
@@ -83,6 +88,11 @@ impl Presence {
 
     fn set_running(&self, count: u32) -> PyResult<()> {
         self.0.get()?.state.running.store(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn set_waits_for(&self, amounts: String) -> PyResult<()> {
+        *self.0.get()?.state.waits_for.lock().unwrap_or_else(PoisonError::into_inner) = amounts;
         Ok(())
     }
 

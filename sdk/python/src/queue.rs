@@ -8,7 +8,7 @@ use crate::{client::Client, event::Event, pending::Pending};
 /// A count, and a period in milliseconds.
 type Rate = (u32, u32);
 
-/// As a change, `None` leaves a setting as it is. As the current settings, only an unlimited rate is `None`.
+/// As a change, `None` leaves a setting as it is. As the current settings, only an unlimited rate and the default `job_ids` are `None`.
 #[derive(FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub struct Settings {
@@ -20,6 +20,7 @@ pub struct Settings {
     large_payloads: Option<bool>,
     require_silence: Option<bool>,
     require_idempotence: Option<bool>,
+    job_ids: Option<u32>,
 }
 
 impl From<wire::QueueSettings> for Settings {
@@ -34,6 +35,7 @@ impl From<wire::QueueSettings> for Settings {
             large_payloads: Some(settings.large_payloads),
             require_silence: Some(settings.require_silence),
             require_idempotence: Some(settings.require_idempotence),
+            job_ids: Some(settings.job_ids).filter(|count| *count > 0),
         }
     }
 }
@@ -57,6 +59,7 @@ pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyRe
         large_payloads: change.large_payloads,
         require_silence: change.require_silence,
         require_idempotence: change.require_idempotence,
+        job_ids: change.job_ids,
     };
     Ok(Pending::new(async move { client.configure_queue(&topic, change).await.map(Settings::from) }))
 }

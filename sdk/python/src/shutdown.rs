@@ -95,6 +95,8 @@ impl Shared {
         if !self.has_failed.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
+        // Python's logging needs the GIL.
+        eprintln!("arqonbus: a handler still runs after its timeout, and may hold the GIL; this process exits");
     }
 
     /// Returns when signals force an exit: its code, and whether a second signal cuts the drain short.

@@ -20,6 +20,7 @@ pub struct Topic {
     compression: String,
     partitioner: String,
     format: u32,
+    app_versions: Vec<String>,
     compact: bool,
     compaction_delay: Option<f64>,
     compaction_lag: Option<f64>,
@@ -115,6 +116,12 @@ impl From<TopicDescription> for Topic {
             exclusive: description.exclusive,
             compression: Compression::of_setting(description.compression).name().to_owned(),
             format: description.format,
+            app_versions: description
+                .app_versions
+                .iter()
+                .flat_map(|all| &all.versions)
+                .map(|it| it.name.clone())
+                .collect(),
             max_message_size: Some(description.message_size_max).filter(|size| *size > 0),
         }
     }
@@ -125,6 +132,11 @@ impl Topic {
     #[getter]
     fn _has_job_logs(&self) -> bool {
         self.format >= arqon_proto::Feature::JobReports.format()
+    }
+
+    #[getter]
+    fn _app_versions(&self) -> Vec<String> {
+        self.app_versions.clone()
     }
 
     fn __repr__(&self) -> String {

@@ -43,6 +43,7 @@ pub struct Shared {
     requeue_holds: watch::Sender<i32>,
     approval: arqon_sdk::Approval,
     admission: arqon_sdk::Admission,
+    turns: Option<arqon_sdk::Turns>,
     pub prefetch: Prefetch,
     /// Set for an exclusive queue.
     pub gateway: Option<Arc<Gateway>>,
@@ -117,10 +118,14 @@ impl Shared {
 impl Taking {
     /// Stops leasing, and returns the jobs that Python has not received.
     async fn stop(&mut self) {
+        self.put_back_next().await;
+        self.worker.stop(Duration::ZERO).await;
+    }
+
+    async fn put_back_next(&mut self) {
         let unseen = std::mem::take(&mut self.next);
         // If the bus does not answer, the jobs are retried when their leases expire.
         within(LAST_REQUESTS_TIMEOUT, join_all(unseen.iter().map(arqon_sdk::Job::put_back))).await;
-        self.worker.stop(Duration::ZERO).await;
     }
 }
 
@@ -134,6 +139,7 @@ impl Worker {
         let prefetch = Prefetch::new(worker.slots().clone());
         let approval = worker.approval();
         let admission = worker.admission();
+        let turns = worker.turns();
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
         let results_topic = queue.results_topic.as_str().into();
         let running = watch::Sender::new(());
@@ -148,6 +154,7 @@ impl Worker {
             running,
             approval,
             admission,
+            turns,
             prefetch,
             gateway,
         });
@@ -215,6 +222,31 @@ impl Worker {
     fn prefetch(&self, count: usize) -> PyResult<()> {
         self.0.get()?.prefetch.set_count(count);
         Ok(())
+    }
+
+    #[getter]
+    fn has_demand(&self) -> PyResult<bool> {
+        Ok(self.shared()?.turns.as_ref().is_some_and(arqon_sdk::Turns::has_demand))
+    }
+
+    fn wanted(&self) -> PyResult<Pending> {
+        let shared = self.0.get()?.clone();
+        Pending::ready(None, async move {
+            shared
+                .taking
+                .wait(|taking| async move { Ok(!taking.next.is_empty() || taking.worker.wanted().await?) }.boxed())
+                .await
+        })
+    }
+
+    fn put_back(&self) -> PyResult<Pending> {
+        let shared = self.0.get()?.clone();
+        Ok(Pending::new(async move {
+            let mut taking = shared.taking.enter().await;
+            taking.put_back_next().await;
+            taking.worker.put_back_unseen();
+            Ok(())
+        }))
     }
 
     /// Waits until up to `count_max` jobs can be taken. With `linger`, they form one batch.

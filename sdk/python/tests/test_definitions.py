@@ -88,6 +88,7 @@ def test_a_schedule_sets_or_refuses_every_job_option(bus: BusClient, jobs: str, 
 def test_every_queue_setting_can_be_set_and_read(jobs: str, call: Any) -> None:
     limits = {"concurrency": 4, "rate": "10/s", "key_concurrency": 2, "key_rate": "5/m"}
     change = limits | {"fair": True, "large_payloads": True, "require_silence": False, "require_idempotence": False}
+    change["job_ids"] = 300_000
     assert fields_of("QueueSettings") == change.keys() == QueueChange.__annotations__.keys()
     call("configure_queue", jobs, **change)
     assert dataclasses.asdict(call("queue_settings", jobs)) == change

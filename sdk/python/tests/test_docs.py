@@ -17,6 +17,7 @@ PAGES = [
     "docs/guides/python-celery.md",
     "docs/guides/python-client.md",
     "docs/guides/python-events.md",
+    "docs/guides/python-gpus.md",
     "docs/guides/python-hardware.md",
     "docs/guides/python-history.md",
     "docs/guides/python-jobs.md",

@@ -102,16 +102,25 @@ impl Client {
         limit: u32,
         cursor: Option<&str>,
     ) -> Result<(JobPage, u64), Error> {
-        let (mut page, unknown_count) =
-            listing::list(self.router(), filter.pipeline_request(topic, limit)?, cursor).await?;
-        // The broker only tells open pipelines from ended ones.
-        page.jobs.retain(|job| {
-            let last = job.pipeline.as_ref().and_then(|pipeline| pipeline.steps.last());
-            let state = last.map_or(job.state(), PipelineStep::state);
-            let state = if state == wire::JobState::Gone { wire::JobState::Done } else { state };
-            filter.states.is_empty() || filter.states.contains(&state)
-        });
-        Ok((page, unknown_count))
+        let mut cursor = cursor.map(str::to_owned);
+        let mut unknown_count = 0;
+        loop {
+            let request = filter.pipeline_request(topic, limit)?;
+            let (mut page, count) = listing::list(self.router(), request, cursor.as_deref()).await?;
+            unknown_count += count;
+            let is_full = page.jobs.len() >= limit as usize;
+            // The broker only tells open pipelines from ended ones.
+            page.jobs.retain(|job| {
+                let last = job.pipeline.as_ref().and_then(|pipeline| pipeline.steps.last());
+                let state = last.map_or(job.state(), PipelineStep::state);
+                let state = if state == wire::JobState::Gone { wire::JobState::Done } else { state };
+                filter.states.is_empty() || filter.states.contains(&state)
+            });
+            if !page.jobs.is_empty() || !is_full || page.cursor.is_none() {
+                return Ok((page, unknown_count));
+            }
+            cursor = page.cursor;
+        }
     }
 
     /// Like [`JobHandle::pipeline`], for the jobs at these offsets of one partition.

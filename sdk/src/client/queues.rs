@@ -7,7 +7,7 @@ use arqon_proto::{
     wire::{self, frame::Body},
 };
 
-use super::{Client, refusals::Tally};
+use super::{Client, refusals::Retried};
 use crate::{
     error::{Error, invalid_name},
     event::Event,
@@ -51,6 +51,9 @@ impl Client {
         require_feature(self.router(), topic, Feature::QueueSettings, "a queue setting").await?;
         if change.require_idempotence == Some(true) {
             require_feature(self.router(), topic, Feature::RequireIdempotence, "require_idempotence").await?;
+        }
+        if change.job_ids.is_some() {
+            require_feature(self.router(), topic, Feature::JobIdCounts, "job_ids").await?;
         }
         let request = wire::ConfigureQueue { topic: topic.into(), change: Some(change) };
         let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
@@ -162,24 +165,36 @@ impl Client {
         self.handle_dead_letters_at(topic, &dead_letter_offsets(topic, letters)?, false).await
     }
 
-    pub(super) async fn handle_dead_letters_at(
+    async fn handle_dead_letters_at(
         &self,
         topic: &str,
         by_partition: &BTreeMap<u32, Vec<u64>>,
         retry: bool,
     ) -> Result<u64, Error> {
-        let mut tally = Tally::default();
+        let mut retried = Retried::default();
         for (&partition, offsets) in by_partition {
-            for offsets in offsets.chunks(arqon_proto::limits::DEAD_LETTER_COUNT_MAX).map(<[u64]>::to_vec) {
-                let request = wire::HandleDeadLettersRequest { topic: topic.into(), partition, offsets, retry };
-                tally.add(match self.admin_request(topic, Body::HandleDeadLetters(request)).await {
-                    Ok(Body::DeadLettersHandled(handled)) => Ok(handled.count.into()),
-                    Ok(_) => Err(Error::unexpected(topic)),
-                    Err(error) => Err(error),
-                })?;
-            }
+            self.handle_dead_letters_in((topic, partition), offsets, retry, &mut retried).await?;
         }
-        tally.finish()
+        retried.into_count()
+    }
+
+    pub(super) async fn handle_dead_letters_in(
+        &self,
+        (topic, partition): (&str, u32),
+        offsets: &[u64],
+        retry: bool,
+        retried: &mut Retried,
+    ) -> Result<(), Error> {
+        for offsets in offsets.chunks(arqon_proto::limits::DEAD_LETTER_COUNT_MAX).map(<[u64]>::to_vec) {
+            let request =
+                wire::HandleDeadLettersRequest { topic: topic.into(), partition, offsets, retry, lists_refusals: true };
+            retried.add_dead_letters(match self.admin_request(topic, Body::HandleDeadLetters(request)).await {
+                Ok(Body::DeadLettersHandled(handled)) => Ok(handled),
+                Ok(_) => Err(Error::unexpected(topic)),
+                Err(error) => Err(error),
+            })?;
+        }
+        Ok(())
     }
 
     /// Sends an idempotent admin request to any node, which forwards it to the leaders.

@@ -1,76 +1,88 @@
 //! Lets a retry of many jobs continue after the queue has refused some of them.
 
-use arqon_proto::{IN_ORDER_HEADER, wire};
+use arqon_proto::wire::{self, ErrorCode};
 
-use crate::{error::Error, event::NewEvent};
+use crate::error::Error;
 
-/// Counts the retried jobs, and keeps the first refusal until all others have been tried.
-#[derive(Default)]
-pub(super) struct Tally {
-    count: u64,
-    refusal: Option<Error>,
+/// Refusals whose messages are kept.
+const NAMED_COUNT_MAX: usize = 100;
+
+/// What became of the jobs of a retry; see [`FailedJobs::retry_each`](crate::FailedJobs::retry_each).
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Retried {
+    /// The number of new jobs.
+    pub count: u64,
+    /// How many of those are separate jobs in another partition, because their key has moved there. The handle and the
+    /// pipeline of the failed job do not follow such a retry.
+    pub separate_count: u64,
+    /// Jobs that their queue has refused, for example because of a schema or a policy.
+    pub refused_count: u64,
+    /// The first 100 refusals.
+    pub refusals: Vec<Error>,
+    /// Follow-ups of joins that were not retried, because they may depend on a refused or separate job.
+    pub left_out_count: u64,
+    /// A node of an older version has refused a request without saying how much of it succeeded, so the counts are lower
+    /// bounds.
+    pub is_incomplete: bool,
 }
 
-impl Tally {
+impl Retried {
+    /// Counts the outcome of publishing one retry.
+    ///
     /// # Errors
     /// Any error other than a refusal.
     pub(super) fn add(&mut self, outcome: Result<u64, Error>) -> Result<(), Error> {
         match outcome {
             Ok(count) => self.count += count,
-            Err(
-                error @ Error::Server {
-                    code: wire::ErrorCode::ValidationError | wire::ErrorCode::PolicyBlocked, ..
-                },
-            ) => {
-                self.refusal.get_or_insert(error);
+            Err(error @ Error::Server { code: ErrorCode::ValidationError | ErrorCode::PolicyBlocked, .. }) => {
+                self.refuse(error);
             }
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    pub(super) fn has_refusal(&self) -> bool {
-        self.refusal.is_some()
-    }
-
-    /// Adds to the refusal, if there is one, what became of the other jobs.
-    pub(super) fn describe_progress(&mut self, selected_count: u64, skipped_follow_up_count: u64) {
-        let Some(Error::Server { message, .. }) = &mut self.refusal else { return };
-        let skipped = match skipped_follow_up_count {
-            0 => String::new(),
-            count => format!("; follow-ups left out because they may depend on it: {count}"),
+    /// As [`Self::add`], for a request about several dead letters.
+    pub(super) fn add_dead_letters(
+        &mut self,
+        outcome: Result<wire::HandleDeadLettersResponse, Error>,
+    ) -> Result<(), Error> {
+        let Ok(handled) = outcome else {
+            self.is_incomplete = true;
+            return self.add(outcome.map(|_| 0));
         };
-        // A request for dead letters that is partly refused returns no count.
-        *message = format!("{message} (at least {} of {selected_count} jobs were retried{skipped})", self.count);
+        self.count += u64::from(handled.count);
+        handled.refusals.into_iter().for_each(|refusal| self.refuse(refusal.into()));
+        Ok(())
     }
 
-    /// # Errors
-    /// The first refusal.
-    pub(super) fn finish(self) -> Result<u64, Error> {
-        self.refusal.map_or(Ok(self.count), Err)
-    }
-}
-
-/// The broker refuses whole batches, so retries that it may treat differently must not share one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RetryKind {
-    /// Its key, if any, still belongs to the partition of its run.
-    InPlace,
-    /// Refused if the queue has key limits.
-    Moved,
-    /// Always refused.
-    MovedInOrder,
-}
-
-impl RetryKind {
-    /// The kind of `job`, which repeats a run in `partition` of `queue`.
-    pub(super) fn of(job: &NewEvent, partition: u32, queue: &wire::TopicDescription) -> Self {
-        if job.key.is_empty() || queue.partitioner().partition_of(&job.key, queue.key_partition_count()) == partition {
-            Self::InPlace
-        } else if job.headers.iter().any(|(name, _)| name == IN_ORDER_HEADER) {
-            Self::MovedInOrder
-        } else {
-            Self::Moved
+    fn refuse(&mut self, error: Error) {
+        self.refused_count += 1;
+        if self.refusals.len() < NAMED_COUNT_MAX {
+            self.refusals.push(error);
         }
+    }
+
+    /// The number of new jobs.
+    ///
+    /// # Errors
+    /// The first refusal, with what became of the other jobs.
+    pub fn into_count(self) -> Result<u64, Error> {
+        let Self { count, refused_count, left_out_count, .. } = self;
+        let left_out = match left_out_count {
+            0 => String::new(),
+            count => format!("; follow-ups left out because they may depend on those: {count}"),
+        };
+        let Some(mut first) = self.refusals.into_iter().next() else {
+            let message = format!("jobs whose key has moved were retried as separate jobs{left_out}");
+            let error = wire::Error { code: ErrorCode::ValidationError.into(), message, ..Default::default() };
+            return if left_out_count == 0 { Ok(count) } else { Err(error.into()) };
+        };
+        if let Error::Server { message, .. } = &mut first {
+            let bound = if self.is_incomplete { "at least " } else { "" };
+            *message = format!("{message} ({bound}{count} retried, {bound}{refused_count} refused{left_out})");
+        }
+        Err(first)
     }
 }

@@ -14,8 +14,8 @@ use arqon_proto::{
 };
 use wire::{ErrorCode, frame::Body};
 
-use self::resubmission::Resubmission;
-use super::{Client, refusals::Tally};
+use self::resubmission::{Resubmission, must_follow_key};
+use super::{Client, refusals::Retried};
 use crate::{
     error::Error,
     event::{NewEvent, TOMBSTONE_HEADER},
@@ -68,6 +68,8 @@ struct DeadLetter {
     run: (u32, u64),
     is_pinned: bool,
     is_ordered: bool,
+    /// See [`must_follow_key`].
+    must_follow_key: bool,
 }
 
 impl Phase {
@@ -193,13 +195,15 @@ impl Client {
                 let cause = letter.cause.filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id));
                 if let Some(&(phase, run)) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
                     let phase = &mut phases[phase];
+                    let is_ordered = letter.headers.contains_key(IN_ORDER_HEADER);
                     phase.dead_topic = letter.topic;
                     phase.dead_letters.push(DeadLetter {
                         partition: letter.partition,
                         offset: letter.offset,
                         run,
                         is_pinned: letter.headers.contains_key(APP_VERSION_HEADER),
-                        is_ordered: letter.headers.contains_key(IN_ORDER_HEADER),
+                        is_ordered,
+                        must_follow_key: must_follow_key(&letter.key, is_ordered, run.0, &jobs),
                     });
                     if let Some(pin) = letter.headers.get(APP_VERSION_HEADER) {
                         *phase.dead_pins.entry(pin.clone()).or_default() += 1;
@@ -263,8 +267,8 @@ impl Client {
         Ok((runs, filter_error))
     }
 
-    /// The newest retry of each run, among those that an older client or cluster has not linked to it. The key is the
-    /// retry's id, or for a sweep the id of the run.
+    /// The newest retry of each run, among those that are not linked to it because they are in another partition or
+    /// come from an older client. The key is the retry's id, or for a sweep the id of the run.
     async fn unlinked_retries(&self, topic: &str, filter: &JobFilter) -> Result<UnlinkedRetries, Error> {
         let request =
             JobFilter { since: filter.since, ..Default::default() }.request(topic, limits::JOB_LIST_COUNT_MAX)?;
@@ -320,7 +324,7 @@ impl FailedJobs {
             if step.time_ms == 0 && !is_dead {
                 self.skipped.add(Some(&step), "the job is no longer retained");
             } else if run.next((step.partition, step.offset), &unlinked).is_some() {
-                self.skipped.add(Some(&step), "an older client has retried it as a separate job");
+                self.skipped.add(Some(&step), "it was retried as a separate job");
             } else {
                 runs.insert((step.partition, step.offset), run);
             }
@@ -424,21 +428,26 @@ impl FailedJobs {
     ///
     /// # Errors
     /// No permission to read and publish to the topic, the errors of [`Client::retry_dead_letters`], or a timeout. If the
-    /// queue refuses a job, for example because its key has moved, the others are retried first, except the follow-ups
-    /// of joins. Safe to call again.
+    /// queue refuses a job, the others are retried first, except the follow-ups of joins. Safe to call again.
     pub async fn retry(&self) -> Result<u64, Error> {
-        let mut tally = Tally::default();
-        let mut skipped_count = 0;
+        self.retry_each().await?.into_count()
+    }
+
+    /// As [`Self::retry`], but returns the jobs that their queue refuses instead of failing.
+    ///
+    /// # Errors
+    /// The other errors of [`Self::retry`].
+    pub async fn retry_each(&self) -> Result<Retried, Error> {
+        let mut retried = Retried::default();
         for phase in self.selected() {
-            // A follow-up would run again with the failure of a refused member.
-            if phase.has_follow_ups && tally.has_refusal() {
-                skipped_count += phase.count();
+            // A follow-up would run again with the failure of such a member.
+            if phase.has_follow_ups && retried.refused_count + retried.separate_count > 0 {
+                retried.left_out_count += phase.count();
                 continue;
             }
-            Resubmission::new(self, phase, &mut tally).await?.run().await?;
+            Resubmission::new(self, phase, &mut retried).await?.run().await?;
         }
-        tally.describe_progress(self.count(), skipped_count);
-        tally.finish()
+        Ok(retried)
     }
 
     /// The wanted jobs in one fetch from `offset` with their offsets, and the offset at which to continue.

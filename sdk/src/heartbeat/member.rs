@@ -21,6 +21,11 @@ pub trait OperatorState: Send + Sync {
     /// The number of jobs in its handlers.
     fn running_jobs(&self) -> u32;
 
+    /// The amounts of its machine that its next job lacks, or empty.
+    fn waits_for(&self) -> String {
+        String::new()
+    }
+
     /// Called after each registration and heartbeat.
     fn announced(&self, is_written: bool);
 }
@@ -92,13 +97,16 @@ impl Message {
                 records.push(in_roster(record(REGISTRATION_SCHEMA, operator_id, member.registration.encode_to_vec())));
             }
             let running_jobs = member.state.running_jobs();
-            let seemed_busy = member.may_seem_busy.swap(running_jobs > 0, Ordering::Relaxed);
-            if running_jobs > 0 || seemed_busy || leaving || self == Self::Heartbeat {
+            let waits_for = member.state.waits_for();
+            let is_busy = running_jobs > 0 || !waits_for.is_empty();
+            let seemed_busy = member.may_seem_busy.swap(is_busy, Ordering::Relaxed);
+            if is_busy || seemed_busy || leaving || self == Self::Heartbeat {
                 let heartbeat = wire::OperatorHeartbeat {
                     operator_id: operator_id.clone(),
                     running_jobs,
                     leaving,
                     instance: instance.clone(),
+                    waits_for,
                 };
                 records.push(record(HEARTBEAT_SCHEMA, operator_id, heartbeat.encode_to_vec()));
             }

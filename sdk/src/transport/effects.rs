@@ -81,6 +81,7 @@ fn keeps_settings(change: &wire::QueueSettingsChange, current: &wire::QueueSetti
         large_payloads,
         require_silence,
         require_idempotence,
+        job_ids,
     } = *change;
     let stored = |rate: wire::Rate| (rate.count > 0).then_some(rate);
     keeps(concurrency, current.concurrency)
@@ -91,6 +92,7 @@ fn keeps_settings(change: &wire::QueueSettingsChange, current: &wire::QueueSetti
         && keeps(large_payloads, current.large_payloads)
         && keeps(require_silence, current.require_silence)
         && keeps(require_idempotence, current.require_idempotence)
+        && keeps(job_ids, current.job_ids)
 }
 
 fn keeps_schedule(request: &wire::ChangeSchedule, current: &wire::Schedule) -> bool {

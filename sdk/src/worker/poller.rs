@@ -16,7 +16,7 @@ use arqon_proto::{
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
-    future::{BoxFuture, FutureExt, join, ready},
+    future::{BoxFuture, FutureExt, OptionFuture, join, ready},
     stream::FuturesUnordered,
 };
 use tokio::{
@@ -24,7 +24,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{job::Job, leases::QueueName, options::Replays, shared::Shared, slots::Slots};
+use super::{job::Job, leases::QueueName, options::Replays, shared::Shared, slots::Slots, turns::Gate};
 use crate::{error::Error, limits, transport::lease_request};
 
 /// Long-poll timeout for an empty partition while other partitions have jobs.
@@ -34,6 +34,13 @@ const SHORT_WAIT: Duration = Duration::from_millis(50);
 const IDLE_TIME: Duration = Duration::from_secs(3);
 /// Limits the backoff while watches keep ending without work, because the server refuses them.
 const WATCH_BACKOFF_MAX: Duration = Duration::from_millis(250);
+
+/// How often a worker that waits for its turn checks whether a partition still has a job.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Limits that check for a partition which must be polled anyway, because its last watch has failed or it has had none.
+const RECHECK_TIMEOUT: Duration = Duration::from_millis(100);
+/// How often such a worker polls an empty partition that cannot be watched.
+const UNWATCHED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Backoff after a failed request to a partition.
 const ERROR_BACKOFF: Duration = Duration::from_millis(500);
@@ -55,6 +62,8 @@ struct PollState {
     active_at: Instant,
     /// The pause after the next interrupted watch. The first gets none, since the leader may just have moved.
     watch_backoff: Duration,
+    /// Whether a watch has reported a job since the last poll.
+    is_ready: bool,
 }
 
 impl PollState {
@@ -71,6 +80,7 @@ impl PollState {
             can_watch: true,
             active_at: not_before,
             watch_backoff: Duration::ZERO,
+            is_ready: false,
         }
     }
 }
@@ -105,6 +115,8 @@ pub(super) struct Poller {
     sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
     /// Whether the client's heartbeat registers the operator again when it has expired.
     has_heartbeat: bool,
+    /// Set if it polls only in turns.
+    gate: Option<Gate>,
 }
 
 impl Poller {
@@ -114,6 +126,7 @@ impl Poller {
         slots: Slots,
         sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
         has_heartbeat: bool,
+        gate: Option<Gate>,
     ) -> Self {
         let queue = shared.queue.clone();
         let poller = Self {
@@ -130,6 +143,7 @@ impl Poller {
             watches: FuturesUnordered::new(),
             sender,
             has_heartbeat,
+            gate,
         };
         poller.apply_settings(description);
         poller
@@ -142,7 +156,7 @@ impl Poller {
             let has_rate = queue.rate.is_some() || queue.key_rate.is_some();
             queue.fair || has_rate || queue.concurrency > 0 || queue.key_concurrency > 0
         });
-        self.slots.allow_prefetch(!is_limited);
+        self.slots.allow_prefetch(!is_limited && self.gate.is_none());
     }
 
     pub(super) async fn run(mut self, mut stopped: watch::Receiver<bool>) {
@@ -155,7 +169,14 @@ impl Poller {
             let due = self.idle.iter().map(|state| state.not_before).min();
             let now = Instant::now();
             let slots_needed = self.slots_needed(now);
-            self.shared.next_jobs.set_waiting(self.partition_count, self.idle.iter().map(|state| state.partition));
+            let has_demand = !is_isolating && due.is_some_and(|due| due <= now);
+            let may_poll = if let Some(gate) = &mut self.gate {
+                self.polls.is_empty() && gate.update(has_demand, self.slots.free().available_permits() > 0)
+            } else {
+                self.shared.next_jobs.set_waiting(self.partition_count, self.idle.iter().map(|state| state.partition));
+                has_demand
+            };
+            let awaits_turn = self.gate.is_some() && !may_poll && self.polls.is_empty();
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(|stop| *stop) => break,
@@ -168,9 +189,9 @@ impl Poller {
                     is_description_current = false;
                     self.idle.push_back(state);
                 }
-                permits = self.slots.free().clone().acquire_many_owned(slots_needed),
-                    if !is_isolating && due.is_some_and(|due| due <= now) => match permits
-                {
+                _ = OptionFuture::from(self.gate.as_mut().map(Gate::open)), if awaits_turn => {}
+                () = sleep_until(due.unwrap_or(now) + RECHECK_INTERVAL), if awaits_turn && has_demand => self.recheck(),
+                permits = self.slots.free().clone().acquire_many_owned(slots_needed), if may_poll => match permits {
                     Ok(permits) => self.poll(permits, now),
                     Err(_) => break,
                 },
@@ -191,7 +212,8 @@ impl Poller {
         self.stop().await;
     }
 
-    async fn stop(self) {
+    async fn stop(mut self) {
+        self.gate = None;
         self.shared.next_jobs.close();
         self.shared.watches_cancelled.send_replace(());
         for state in self.idle.iter().filter(|state| state.request.is_retry()) {
@@ -241,10 +263,11 @@ impl Poller {
         }
         let Some(index) = self.idle.iter().position(|state| state.not_before <= now) else { return };
         let Some(state) = self.idle.remove(index) else { return };
-        if state.hot {
+        if state.hot || self.gate.is_some() {
             // Fair share: the free slots divided by the number of busy partitions.
             let more = self.slots.free().available_permits() / self.hot_count.max(1);
-            let more = more.min(self.share().saturating_sub(permits.num_permits()));
+            let share = self.gate.as_ref().map_or_else(|| self.share(), Gate::job_count);
+            let more = more.min(share.saturating_sub(permits.num_permits()));
             if let Ok(more) = self.slots.free().clone().try_acquire_many_owned(more as u32) {
                 permits.merge(more);
             }
@@ -253,7 +276,7 @@ impl Poller {
         *self.in_flight.entry(state.partition).or_default() += 1;
         self.polling.insert(state.request.0, state.partition);
         let is_probe = state.can_watch && self.slots.free().available_permits() + 1 < self.partition_count;
-        let wait = if is_probe {
+        let wait = if is_probe || self.gate.is_some() {
             Duration::ZERO
         } else if self.hot_count > 0 && (self.partition_count > 1 || self.slots.wanted() > 1) {
             SHORT_WAIT
@@ -282,7 +305,7 @@ impl Poller {
     }
 
     /// Sets a partition aside until it has a job for this worker.
-    fn watch(&mut self, mut state: PollState) {
+    fn watch(&mut self, mut state: PollState, limit: Option<Duration>) {
         // Before the labels are read, so that no change is missed.
         let mut cancelled = self.shared.watches_cancelled.subscribe();
         let work = self.request(&state, 1, Duration::ZERO);
@@ -290,8 +313,16 @@ impl Poller {
         let partition_count = self.partition_count as u32;
         let watch = async move {
             let started = Instant::now();
-            let is_ready = router.watch_work(work, partition_count, cancelled.changed()).await;
+            let ended = async {
+                tokio::select! {
+                    _ = cancelled.changed() => {}
+                    Some(()) = OptionFuture::from(limit.map(sleep)) => {}
+                }
+            };
+            let is_ready = router.watch_work(work, partition_count, ended).await;
             let now = Instant::now();
+            state.is_ready = is_ready;
+            state.not_before = now;
             if is_ready {
                 state.active_at = now;
             }
@@ -304,6 +335,16 @@ impl Poller {
             state
         };
         self.watches.push(watch.boxed());
+    }
+
+    /// Another worker may have taken the job. A watch also tells the leader that this worker is still there.
+    fn recheck(&mut self) {
+        let now = Instant::now();
+        while let Some(index) = self.idle.iter().position(|state| state.not_before + RECHECK_INTERVAL <= now) {
+            let Some(state) = self.idle.remove(index) else { return };
+            let limit = (!state.is_ready || state.request.is_retry()).then_some(RECHECK_TIMEOUT);
+            self.watch(state, limit);
+        }
     }
 
     /// Handles a response. Returns `false` after a fatal error.
@@ -338,12 +379,24 @@ impl Poller {
         }
         permits.forget();
         self.shared.deliver(state.partition, requested, response);
+        if let Some(gate) = &mut self.gate {
+            gate.leased(granted_count);
+            state.hot = false;
+            state.is_ready = false;
+            if state.can_watch {
+                self.watch(state, None);
+            } else {
+                let pause = if granted_count == 0 { UNWATCHED_INTERVAL } else { Duration::ZERO };
+                self.idle.push_back(PollState { not_before: Instant::now() + pause, ..state });
+            }
+            return true;
+        }
         if state.is_extra && !state.hot {
             self.drop_extra(state.partition);
             return true;
         }
         if granted_count == 0 && state.can_watch && (is_probe || state.active_at.elapsed() >= IDLE_TIME) {
-            self.watch(state);
+            self.watch(state, None);
             return true;
         }
         let extra = self.extra.entry(state.partition).or_default();

@@ -67,6 +67,8 @@ pub(crate) struct Shared {
     pub(super) jobs: mpsc::WeakUnboundedSender<Result<Vec<Job>, Error>>,
     /// Whether the server of the latest jobs takes their results and acks in one request.
     pub(super) can_complete: AtomicBool,
+    /// The leased jobs whose large payloads are being downloaded.
+    pub(super) download_count: Arc<std::sync::atomic::AtomicUsize>,
     pub(super) next_jobs: NextJobs,
     /// Ends the poller's current watches.
     pub(super) watches_cancelled: watch::Sender<()>,

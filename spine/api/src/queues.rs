@@ -96,14 +96,14 @@ impl QueueApi {
     ) -> Result<wire::HandleDeadLettersResponse, Error> {
         authorize(session, &request)?;
         let tenant = &*session.tenant;
-        let wire::HandleDeadLettersRequest { topic: jobs, partition, offsets, retry } = request;
+        let wire::HandleDeadLettersRequest { topic: jobs, partition, offsets, retry, lists_refusals } = request;
         self.jobs_topic(tenant, &jobs)?;
         if offsets.is_empty() {
             return Err(invalid("offsets", "no dead letters were specified; give at least one offset"));
         }
         let topic = self.router.current_topic(tenant, &dead_topic(&jobs))?;
         // `group` is a placeholder: `call_dead_letters` fills it in.
-        let request = wire::DeadLettersRequest { group: 0, offsets, retry, jobs_topic: jobs };
+        let request = wire::DeadLettersRequest { group: 0, offsets, retry, jobs_topic: jobs, lists_refusals };
         match self.call_dead_letters(&topic, partition, request).await? {
             DeadLettersOutcome::Handled(handled) => Ok(handled),
             DeadLettersOutcome::Listed(_) => Ok(wire::HandleDeadLettersResponse::default()),

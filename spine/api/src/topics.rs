@@ -288,7 +288,12 @@ impl TopicApi {
         let has_threads = self.router.metadata.group().log().store_has_threads();
         let prepare = move || super::schemas::prepare(&topic, &mut change).map(|()| change);
         let prepared = arqon_raft::run_blocking(has_threads, prepare).await;
-        prepared.map_err(|cause| invalid("schemas", format!("cannot compile the schemas: {cause}")))?
+        let change = prepared.map_err(|cause| invalid("schemas", format!("cannot compile the schemas: {cause}")))??;
+        // Older nodes cannot compile such a schema, and would refuse every event.
+        if change.add.iter().any(super::schemas::has_encoded_reference) {
+            self.router.metadata.published().state.require_feature(Feature::EncodedReferences)?;
+        }
+        Ok(change)
     }
 
     /// Changes the limits and other delivery settings of a queue.
@@ -307,6 +312,7 @@ impl TopicApi {
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         // An older node would ignore the change.
         let feature = match request.change.unwrap_or_default() {
+            wire::QueueSettingsChange { job_ids: Some(_), .. } => Feature::JobIdCounts,
             wire::QueueSettingsChange { require_idempotence: Some(true), .. } => Feature::RequireIdempotence,
             wire::QueueSettingsChange { require_silence: Some(true), .. } => Feature::OpenPulses,
             _ => Feature::QueueSettings,

@@ -158,6 +158,14 @@ mod tests {
     }
 
     #[test]
+    fn a_reference_may_be_percent_encoded() {
+        let definition = json!({ "$ref": "#/$defs/Page%5Bint%5D", "$defs": { "Page[int]": { "type": "integer" } } });
+        let schemas = TopicSchemas::new(vec![prepared(&definition).unwrap()]).unwrap();
+        let fits = |payload| schemas.check(CheckedEvent { payload, ..Default::default() }).is_ok();
+        assert_eq!((fits(b"1"), fits(b"[]")), (true, false));
+    }
+
+    #[test]
     fn a_refusal_has_the_path_but_not_the_value() {
         let definition =
             json!({ "properties": { "sizes": { "items": { "type": "integer" } } }, "required": ["sizes"] });

@@ -14,6 +14,8 @@ pub struct Backlog {
     pub queues: Vec<QueueDepth>,
     /// Only for jobs topics.
     pub scheduled_count: Option<u64>,
+    /// Only for jobs topics: how far back all job ids are known.
+    pub job_id_window_ms: Option<u64>,
     /// Only for dead-letter topics.
     pub open_dead_letter_count: Option<u64>,
     /// The circuit edges that read this partition.
@@ -81,6 +83,8 @@ impl Backlog {
         Self {
             queues,
             scheduled_count: (replica.class == TopicClass::Jobs).then(|| jobs.scheduled_count() as u64),
+            job_id_window_ms: (replica.class == TopicClass::Jobs)
+                .then(|| jobs.id_window_ms(replica.services.held_time_ms())),
             open_dead_letter_count,
             edges,
             consumer_groups: shared.state.consumers().iter().map(consumer_offsets).collect(),

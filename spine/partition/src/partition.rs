@@ -603,6 +603,11 @@ impl Partition {
         result_search::find(self.replica(), &self.parts.reader.results, request).await
     }
 
+    /// See [`wire::MovedKeysRequest`].
+    pub async fn moved_keys(&self, request: &wire::MovedKeysRequest) -> Result<wire::MovedKeys, Error> {
+        crate::jobs::moved_keys::find_unsettled(self.replica(), request).await
+    }
+
     /// Those of these jobs, by original offset, that have not ended.
     pub async fn open_jobs(&self, offsets: RoaringTreemap) -> Result<RoaringTreemap, Error> {
         self.parts.queue.open_jobs(offsets).await
@@ -769,12 +774,12 @@ impl Partition {
         self.parts.dead_letters.list()
     }
 
-    /// Retries dead letters as new jobs in `jobs_topic`, or drops them if it is `None`.
+    /// Retries dead letters as new jobs in `jobs_topic`, or drops them if it is `None`. Also returns the first refusal.
     pub async fn retry_or_drop_dead_letters(
         &self,
         offsets: &[u64],
         jobs_topic: Option<&str>,
-    ) -> Result<wire::HandleDeadLettersResponse, Error> {
+    ) -> Result<(wire::HandleDeadLettersResponse, Option<Error>), Error> {
         self.parts.dead_letters.retry_or_drop(offsets, jobs_topic).await
     }
 

@@ -101,8 +101,9 @@ impl<'a> Walk<'a> {
     }
 
     fn resolve(&self, reference: &Value) -> Result<&'a Value, String> {
-        let pointer = reference.as_str().and_then(|text| text.strip_prefix('#')).filter(|text| !text.contains('%'));
-        let Some((pointer, target)) = pointer.and_then(|pointer| Some((pointer, self.root.pointer(pointer)?))) else {
+        let pointer = reference.as_str().and_then(|text| text.strip_prefix('#'));
+        let pointer = pointer.and_then(|text| percent_encoding::percent_decode_str(text).decode_utf8().ok());
+        let Some((pointer, target)) = pointer.as_deref().and_then(|it| Some((it, self.root.pointer(it)?))) else {
             return Err(format!("$ref {reference} must be a JSON pointer within the schema, such as \"#/$defs/name\""));
         };
         if self.path.iter().any(|enclosing| std::ptr::eq(*enclosing, target)) {

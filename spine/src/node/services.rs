@@ -16,7 +16,7 @@ use arqon_spine_cluster::{
         Router,
         forward::{derive, produce_anywhere},
         growth::next_partition_count,
-        leader_requests::{FindResults, OpenJobs},
+        leader_requests::{FindMovedKeys, FindResults, OpenJobs},
         placement,
         statuses::PartitionStatuses,
     },
@@ -173,6 +173,22 @@ impl RoutingServices for NodeServices {
             let request = wire::OpenJobsRequest { group: placement.group, offsets };
             let open = router.call_at_leader::<OpenJobs>(placement, &request).await?;
             to_offsets(&open, "open jobs").map_err(|cause| error(ErrorKind::Internal, cause))
+        })
+    }
+
+    fn moved_keys(
+        &self,
+        jobs: Arc<wire::TopicConfig>,
+        partition: u32,
+        request: wire::MovedKeysRequest,
+    ) -> BoxFuture<'static, Result<wire::MovedKeys, Error>> {
+        let router = self.router.clone();
+        Box::pin(async move {
+            let router = running(&router)?;
+            let topic = router.current_topic(&jobs.tenant, &jobs.name)?;
+            let placement = placement(&topic, partition)?;
+            let request = wire::MovedKeysRequest { group: placement.group, ..request };
+            router.call_at_leader::<FindMovedKeys>(placement, &request).await
         })
     }
 

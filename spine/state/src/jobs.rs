@@ -14,9 +14,11 @@
 //!
 //! A *parked* offset is never delivered, whatever record it holds: the leader skips it when granting leases.
 
+mod ids;
+
 use super::{firings::Firings, lanes::Lanes, pins::Pins};
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
 
@@ -28,6 +30,9 @@ use bytes::{BufMut, BytesMut};
 use roaring::RoaringTreemap;
 
 use super::offsets::{to_bytes, to_offsets};
+
+use self::ids::Ids;
+use crate::JobsOutcome;
 
 /// Size of an id in a checkpoint: id, offset, batch time.
 const ID_SIZE: usize = 32;
@@ -91,44 +96,6 @@ impl OffsetMap {
     }
 }
 
-/// Index of jobs by producer-assigned id.
-#[derive(Debug, Default, PartialEq)]
-struct Ids {
-    first: HashMap<[u8; 16], u64>,
-    /// Time of the batch, and id.
-    in_order: VecDeque<(u64, [u8; 16])>,
-}
-
-impl Ids {
-    /// Returns the job that already has this id, or else registers the id for `offset`.
-    fn register(&mut self, id: [u8; 16], offset: u64, time_ms: u64) -> Option<u64> {
-        if let Some(first) = self.first.get(&id) {
-            return Some(*first);
-        }
-        self.first.insert(id, offset);
-        self.in_order.push_back((time_ms, id));
-        None
-    }
-
-    /// Counts the ids of the jobs from `offset` on as registered at `time_ms`.
-    fn renew(&mut self, offset: u64, time_ms: u64) {
-        let recent = self.in_order.iter_mut().rev().take_while(|(_, id)| self.first.get(id) >= Some(&offset));
-        recent.for_each(|(created_ms, _)| *created_ms = time_ms.max(*created_ms));
-    }
-
-    fn expire(&mut self, time_ms: u64) {
-        let is_old = |ids: &Self| {
-            let (created_ms, _) = ids.in_order.front()?;
-            let is_expired = created_ms + limits::JOB_ID_EXPIRY_MS <= time_ms;
-            Some(is_expired || ids.in_order.len() > limits::JOB_ID_COUNT_MAX)
-        };
-        while is_old(self) == Some(true) {
-            let oldest = self.in_order.pop_front();
-            oldest.map(|(_, id)| self.first.remove(&id));
-        }
-    }
-}
-
 /// The members of `offsets` from `from` on.
 pub fn iter_from(offsets: &RoaringTreemap, from: u64) -> impl Iterator<Item = u64> {
     let mut members = offsets.iter();
@@ -137,17 +104,25 @@ pub fn iter_from(offsets: &RoaringTreemap, from: u64) -> impl Iterator<Item = u6
 }
 
 impl Jobs {
-    /// Records committed jobs and returns those with a duplicate id.
-    pub(crate) fn record(&mut self, base_offset: u64, time_ms: u64, jobs: &[(u64, JobStamp)]) -> Vec<wire::KnownJob> {
+    /// Records committed jobs and returns what their submitter must know.
+    pub(crate) fn record(&mut self, base_offset: u64, time_ms: u64, jobs: &[(u64, JobStamp)]) -> JobsOutcome {
         let mut known = Vec::new();
         for (index, job) in jobs {
             let offset = base_offset + index;
+            if job.id_count_max > 0 && job.origin.is_none() {
+                self.ids.count_max = job.id_count_max;
+            }
             if let Some(first) = self.record_one(offset, time_ms, job) {
                 known.push(wire::KnownJob { offset, first: self.latest_run(first) });
             }
         }
-        self.ids.expire(time_ms);
-        known
+        let job_id_window_ms = self.ids.expire(time_ms).then(|| self.ids.window_ms(time_ms));
+        JobsOutcome { known, job_id_window_ms }
+    }
+
+    /// How far back from `time_ms` all job ids are known.
+    pub fn id_window_ms(&self, time_ms: u64) -> u64 {
+        self.ids.window_ms(time_ms)
     }
 
     /// Keeps the ids of the jobs from `offset` on as if they had been submitted at `time_ms`.
@@ -459,6 +434,7 @@ impl Jobs {
             moved_first,
             moved_to,
             ids: ids.freeze(),
+            id_count_max: self.ids.count_max,
             withdrawn: self.withdrawn.values().cloned().collect(),
             paused: self.paused.iter().cloned().collect(),
             cancelled: to_bytes(&self.cancelled),
@@ -502,6 +478,7 @@ impl Jobs {
             };
             jobs.ids.register(*id, offset, time_ms);
         }
+        jobs.ids.count_max = state.id_count_max;
         jobs.paused = state.paused.into_iter().collect();
         jobs.cancelled = to_offsets(&state.cancelled, "offsets of jobs")?;
         jobs.lanes = Lanes::decode(state.lanes)?;

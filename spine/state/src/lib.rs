@@ -146,6 +146,9 @@ pub struct JobsOutcome {
     /// Jobs whose id already belongs to another job.
     #[prost(message, repeated, tag = "1")]
     pub known: Vec<wire::KnownJob>,
+    /// As in [`wire::Produced`].
+    #[prost(uint64, optional, tag = "2")]
+    pub job_id_window_ms: Option<u64>,
 }
 
 /// The part of one command that had no effect.
@@ -400,8 +403,7 @@ impl PartitionState {
         if self.format >= Feature::ExpiryIndex.format() {
             self.jobs.record_expiring(header.base_offset.0, time_ms, &jobs);
         }
-        let known = self.jobs.record(header.base_offset.0, time_ms, &jobs);
-        if known.is_empty() { Bytes::new() } else { JobsOutcome { known }.encode_to_vec().into() }
+        self.jobs.record(header.base_offset.0, time_ms, &jobs).encode_to_vec().into()
     }
 
     /// Records the provenance of the records and returns their job stamps.

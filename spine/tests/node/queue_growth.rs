@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use arqon_proto::{
-    BatchBuilder, Compression, IN_ORDER_HEADER, JOB_ID_HEADER, Record, is_fence_closed,
+    BatchBuilder, Compression, JOB_ID_HEADER, Record, is_fence_closed,
     provenance::PARENT_HEADER,
     wire::{self, ErrorCode, frame::Body, list_offsets::At},
 };
@@ -242,16 +242,17 @@ async fn a_group_that_starts_after_the_spread_runs_the_jobs_of_a_moved_key_in_or
     queue.grow(4).await;
     queue.ack(queue.lease(0, "g").await).await;
     queue.spread_keys(false).await.unwrap();
-    assert_eq!(queue.submit(ordered()).await, (3, 0));
+    assert_eq!(queue.submit(ordered().header(PARENT_HEADER, PARENT)).await, (3, 0));
     assert_eq!(queue.lease(3, "g").await.leases.len(), 1, "this group has run the earlier job");
 
     let earlier = queue.lease(0, "late").await;
-    assert_eq!(queue.lease(3, "late").await.leases, []);
+    assert_eq!(queue.lease(3, "late").await.leases, [], "even a child waits for its key");
     // The earlier job could be waiting for either of these.
-    let headers = vec![(PARENT_HEADER.to_owned(), PARENT.to_owned()), (IN_ORDER_HEADER.to_owned(), "key".to_owned())];
-    queue.write(1, 0, Record { headers, ..keyed() }).await.unwrap();
-    queue.write(1, 0, Record::default()).await.unwrap();
-    assert_eq!(queue.lease(1, "late").await.leases.len(), 2);
+    let neighbour = (0..).map(|n| format!("key{n}")).find(|key| arqon_proto::partition_of(key.as_bytes(), 4) == 3);
+    assert_eq!(queue.submit(NewEvent::new("").key(neighbour.unwrap()).in_order()).await, (3, 1));
+    queue.write(3, 0, Record::default()).await.unwrap();
+    let others = queue.lease(3, "late").await;
+    assert_eq!(Vec::from_iter(others.leases.iter().map(|lease| lease.offset)), [1, 2]);
 
     queue.ack(earlier).await;
     assert_eq!(queue.lease(3, "late").await.leases.len(), 1);
@@ -388,7 +389,7 @@ async fn an_ordered_job_is_not_retried_in_a_partition_that_its_key_has_left() {
             retried.unwrap();
         } else {
             moved_count += 1;
-            assert!(retried.unwrap_err().to_string().contains("as a new job"));
+            assert!(retried.unwrap_err().to_string().contains("its key has moved"));
             assert_eq!(
                 queue.submit(job(key).retry_of((JOBS, 0, key))).await.0,
                 0,

@@ -21,6 +21,7 @@ impl Planner<'_> {
             large_payloads: change.large_payloads.or(current.large_payloads),
             require_silence: change.require_silence.or(current.require_silence),
             require_idempotence: change.require_idempotence.or(current.require_idempotence),
+            job_ids: change.job_ids.or(current.job_ids),
         };
         let fields = |queue| write::topic(&Topic { queue, ..Topic::default() });
         let action = Action::ConfigureQueue(wire::ConfigureQueue { topic: name.to_owned(), change: Some(change) });

@@ -64,6 +64,7 @@ impl<'a> Rewriter<'a> {
             Ok(())
         });
         read.map_err(|error| error.to_string())?;
+        self.ids.end_batch();
         if !is_changed {
             return Ok(vec![batch]);
         }
@@ -133,6 +134,10 @@ impl<'a> Rewriter<'a> {
         }
 
         let first = origin.map_or(offset, |origin| origin.first);
+        if let Some(stamp) = stamp.filter(|stamp| stamp.id_count_max > 0 && origin.is_none()) {
+            self.ids.count_max = stamp.id_count_max as usize;
+        }
+        let mut is_distant_duplicate = false;
         let own_id = record.headers.iter().rfind(|(name, _)| name == JOB_ID_HEADER).map(|(_, id)| id.clone());
         match own_id {
             None if due_ms > 0 => set(record, JOB_ID_HEADER, &format_args!("{RESTORED_ID_PREFIX}{first}")),
@@ -142,8 +147,11 @@ impl<'a> Rewriter<'a> {
             // A run has one retry, however late a second one was submitted.
             Some(_) if stamp.is_some_and(|stamp| stamp.retry_of.is_some()) => {}
             Some(id) => {
-                if let Some(owner) = self.ids.reused_by(&id, first, time_ms) {
-                    let suffix = format!("-restored-{owner}");
+                let owner = self.ids.owner_of(&id, first, time_ms);
+                // The new topic may remember fewer ids than the old one did at that time.
+                is_distant_duplicate = first > owner.offset && owner.number < self.ids.beyond_default_count;
+                if owner.is_reuse && first >= owner.offset {
+                    let suffix = format!("-restored-{}", owner.offset);
                     let kept = id.floor_char_boundary(limits::JOB_ID_SIZE_MAX - suffix.len());
                     set(record, JOB_ID_HEADER, &format_args!("{}{suffix}", &id[..kept]));
                 }
@@ -152,7 +160,11 @@ impl<'a> Rewriter<'a> {
 
         // The id alone does not stop a copy that a later restore adds after the id was forgotten.
         let is_copy = origin.is_some_and(|origin| origin.offset >= self.saved.first_offset());
-        if is_copy || self.saved.cancelled.contains(&offset) || self.saved.fired.contains(&offset) {
+        if is_copy
+            || is_distant_duplicate
+            || self.saved.cancelled.contains(&offset)
+            || self.saved.fired.contains(&offset)
+        {
             expires_ms = EXPIRED_MS;
         }
         if expires_ms == EXPIRED_MS || (has_expiry && expires_ms > 0) {
@@ -179,11 +191,19 @@ struct RecentJobIds {
     owners: HashMap<[u8; 16], Owner>,
     /// Ids with the offsets of their owners, oldest first.
     in_order: VecDeque<([u8; 16], u64)>,
+    /// The old topic's limit at this point; 0 for the default.
+    count_max: usize,
+    /// All ids so far, those that the old topic had forgotten for its limit, and those beyond the default limit.
+    count: usize,
+    forgotten_count: usize,
+    beyond_default_count: usize,
 }
 
 /// The job that the old topic ran for an id.
 #[derive(Clone, Copy)]
 struct Owner {
+    /// Its place among all ids.
+    number: usize,
     offset: u64,
     time_ms: u64,
     /// Whether an earlier job had the id too.
@@ -191,23 +211,32 @@ struct Owner {
 }
 
 impl RecentJobIds {
-    /// The offset of the job that owns `id`, if that is not the first one to use it.
-    fn reused_by(&mut self, id: &str, offset: u64, time_ms: u64) -> Option<u64> {
+    /// The job that owns `id`, which may be this one.
+    fn owner_of(&mut self, id: &str, offset: u64, time_ms: u64) -> Owner {
         let id = job_id_stamp(id);
         let known = self.owners.get(&id).copied();
-        let is_current = |owner: &Owner| offset <= owner.offset || time_ms < owner.time_ms + limits::JOB_ID_EXPIRY_MS;
-        let owner = known.filter(is_current).unwrap_or_else(|| {
+        let is_remembered =
+            |owner: &Owner| owner.number >= self.forgotten_count && time_ms < owner.time_ms + limits::JOB_ID_EXPIRY_MS;
+        let owner = known.filter(|owner| offset <= owner.offset || is_remembered(owner)).unwrap_or_else(|| {
             self.in_order.push_back((id, offset));
-            Owner { offset, time_ms, is_reuse: known.is_some() }
+            self.count += 1;
+            Owner { number: self.count - 1, offset, time_ms, is_reuse: known.is_some() }
         });
         self.owners.insert(id, owner);
-        if self.in_order.len() > limits::JOB_ID_COUNT_MAX
+        owner
+    }
+
+    fn end_batch(&mut self) {
+        self.beyond_default_count = self.count.saturating_sub(limits::JOB_ID_COUNT_MAX);
+        self.forgotten_count =
+            self.forgotten_count.max(self.beyond_default_count.min(self.count.saturating_sub(self.count_max)));
+        while self.in_order.len() > limits::JOB_IDS_SETTING_MAX
             && let Some((oldest, offset)) = self.in_order.pop_front()
-            && self.owners.get(&oldest).is_some_and(|owner| owner.offset == offset)
         {
-            self.owners.remove(&oldest);
+            if self.owners.get(&oldest).is_some_and(|owner| owner.offset == offset) {
+                self.owners.remove(&oldest);
+            }
         }
-        (owner.is_reuse && offset >= owner.offset).then_some(owner.offset)
     }
 }
 
@@ -269,5 +298,18 @@ mod tests {
         let ids = [(0, 0), (1, DAY_MS - 1), (2, DAY_MS), (3, DAY_MS + 1), (4, 3 * DAY_MS)]
             .map(|at| restored(rewriter, at, &[(JOB_ID_HEADER, "n")], None).replace("job-id=", ""));
         assert_eq!(ids, ["n", "n", "n-restored-2", "n-restored-2", "n-restored-4"]);
+    }
+
+    #[test]
+    fn an_id_from_long_ago_makes_a_job_only_if_it_did_in_the_old_topic() {
+        let saved = Partition::default();
+        for (id_count_max, expected) in [(0, "job-id=a-restored-999999"), (300_000, "job-id=a expires-ms=1")] {
+            let rewriter = &mut Rewriter::new(&saved, true);
+            let headers = [(JOB_ID_HEADER, "a")];
+            restored(rewriter, (0, 1), &headers, Some(JobStamp { id_count_max, ..Default::default() }));
+            rewriter.ids.count += limits::JOB_ID_COUNT_MAX;
+            rewriter.ids.end_batch();
+            assert_eq!(restored(rewriter, (999_999, 2), &headers, None), expected);
+        }
     }
 }

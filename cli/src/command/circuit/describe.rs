@@ -105,6 +105,7 @@ mod tests {
             wire::OperatorRegistration { operator_id: "x".into(), version: "1".into(), ..Default::default() };
         let operator = wire::OperatorStatus {
             running_jobs: 0,
+            waits_for: String::new(),
             registration: Some(registration),
             live: true,
             last_heartbeat_ms: 0,

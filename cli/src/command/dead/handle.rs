@@ -75,6 +75,7 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
     }
     let mut done = 0;
     let mut failure = None;
+    let mut refusals = Vec::new();
     'partitions: for (partition, offsets) in selected {
         for offsets in offsets.chunks(DEAD_LETTER_COUNT_MAX) {
             let request = wire::HandleDeadLettersRequest {
@@ -82,11 +83,16 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
                 partition,
                 offsets: offsets.to_vec(),
                 retry,
+                lists_refusals: true,
             };
             let request = control.request(request);
             match control.client().handle_dead_letters(request).await {
-                Ok(handled) => done += u64::from(handled.into_inner().count),
-                // A job that its queue refuses does not hold up the others.
+                Ok(handled) => {
+                    let handled = handled.into_inner();
+                    done += u64::from(handled.count);
+                    refusals.extend(handled.refusals.into_iter().map(|it| arqon_sdk::Error::from(it).to_string()));
+                }
+                // Older nodes fail a request with a refused job, which does not hold up the others.
                 Err(error) if matches!(error.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
                     failure.get_or_insert(error);
                 }
@@ -101,13 +107,24 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
         let progress = format!(" (at least {done} of {count} were processed; see `arqon dead list`)");
         return Err(Failure::from(error).followed_by(progress));
     }
+    refusals.iter().for_each(|refusal| eprintln!("arqon: {}", crate::command::job::escaped(refusal)));
     if args.json {
         let mut document =
             json!({ "topic": args.topic, "action": if retry { "retry" } else { "drop" }, "count": done });
         if may_fire {
             document["may_have_fired"] = fired.into();
         }
-        return change::json(document, Some(done > 0));
+        if retry {
+            document["refused"] = refusals.len().into();
+            document["refusals"] = json!(refusals);
+        }
+        change::json(document, Some(done > 0))?;
+    }
+    if !refusals.is_empty() {
+        return Err(Failure::failed(format!("retried {done} of {counted}; {} refused and still open", refusals.len())));
+    }
+    if args.json {
+        return Ok(());
     }
     if done == 0 && count > 0 && retry {
         return output::line(format_args!("closed {counted} of {}, whose jobs were already retried", args.topic));

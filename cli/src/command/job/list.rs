@@ -56,6 +56,9 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         eprintln!("arqon: left out {jobs} whose final outcome is unknown; list without --state to see why");
     }
     warn_of(page.filter_error.as_deref());
+    if !args.pipeline && cursor.is_none() {
+        pipeline::warn_of_later_failures(&client, topic, &filter).await;
+    }
     if args.json {
         let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job, args.pipeline)).collect();
         return output::json(&json!({ "topic": topic, "jobs": jobs, "cursor": page.cursor }));

@@ -1,11 +1,41 @@
 //! How `arqon job show` and `arqon job list` print the steps that a job has handed over to.
 
+use std::time::Duration;
+
+use arqon_proto::Outcome;
 use arqon_sdk::wire::{Pipeline, PipelineStep};
-use arqon_sdk::{Event, JobHandle, JobPage};
+use arqon_sdk::{Client, Event, JobFilter, JobHandle, JobPage};
 use serde_json::{Value, json};
 
 use super::escaped;
 use crate::{Failure, output};
+
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+const SEARCH_PAGE_SIZE: u32 = 100;
+
+/// For a command without --pipeline that selects failed jobs: warns if others have failed in a later step.
+pub(super) async fn warn_of_later_failures(client: &Client, topic: &str, filter: &JobFilter) {
+    let outcomes = Vec::from_iter(filter.outcomes.iter().copied().filter(|outcome| *outcome != Outcome::Succeeded));
+    if outcomes.is_empty() {
+        return;
+    }
+    let filter = JobFilter { outcomes, states: Vec::new(), ..filter.clone() };
+    let search = async {
+        let mut cursor = None;
+        loop {
+            let (page, _) = client.list_pipelines(topic, &filter, SEARCH_PAGE_SIZE, cursor.as_deref()).await.ok()?;
+            if page.jobs.iter().any(|job| job.result.as_ref().is_some_and(|result| result.handover)) {
+                return Some(());
+            }
+            cursor = Some(page.cursor?);
+        }
+    };
+    match tokio::time::timeout(SEARCH_TIMEOUT, search).await {
+        Ok(None) => {}
+        Ok(Some(())) => eprintln!("arqon: warning: jobs of {topic} have failed in a later step; pass --pipeline"),
+        Err(_) => eprintln!("arqon: warning: it is unknown whether jobs have failed in a later step; pass --pipeline"),
+    }
+}
 
 /// The pipeline of a job with this result. Unless `all_steps` are asked for, it is optional and only for a handover.
 pub(super) async fn find(

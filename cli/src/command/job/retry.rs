@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use arqon_proto::Outcome;
 use arqon_proto::wire::{AppPhase, AppStatus};
 use arqon_sdk::{FailedJobs, JobFilter};
 use serde_json::json;
@@ -68,7 +69,16 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     if matched > 0 && !args.yes {
         confirm::confirm(&format!("Retry {counted} of {topic}?")).map_err(|error| error.at(&counted))?;
     }
-    let count = failed.retry().await?;
+    let retried = failed.retry_each().await?;
+    let count = retried.count;
+    let refusals = Vec::from_iter(retried.refusals.iter().map(ToString::to_string));
+    if retried.separate_count > 0 {
+        eprintln!(
+            "arqon: warning: {} of the retries became separate jobs, because their keys have moved to other partitions; the \
+             failed jobs and their pipelines keep their outcome",
+            retried.separate_count
+        );
+    }
     if args.json {
         let mut document = json!({ "topic": topic, "matched": matched, "count": count, "may_have_fired": fired });
         if args.pipeline {
@@ -76,8 +86,15 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
             document["pins"] = json!(pins);
             document["skipped"] = json!(skipped.count);
         }
-        change::json(document, Some(count > 0))?;
+        document["separate"] = json!(retried.separate_count);
+        document["refused"] = json!(retried.refused_count);
+        document["refusals"] = json!(refusals);
+        document["left_out"] = json!(retried.left_out_count);
+        change::json(document, (count > 0 || !retried.is_incomplete).then_some(count > 0))?;
     }
+    // The error names the first.
+    refusals.iter().skip(1).for_each(|refusal| eprintln!("arqon: {}", escaped(refusal)));
+    retried.into_count()?;
     match (count, matched.saturating_sub(count)) {
         _ if skipped.count > 0 => Err(Failure::failed(format!(
             "retried {} of {topic}, and left out {}; submit those pipelines again, or repeat their named map",
@@ -140,5 +157,13 @@ async fn select(args: &RetryArgs) -> Result<FailedJobs, Failure> {
         None if args.pipeline => client.failed_pipelines(&args.topic, &filter).await,
         None => client.failed_jobs(&args.topic, &filter).await,
     };
+    if !args.pipeline && failed.is_ok() {
+        let outcomes = if filter.outcomes.is_empty() {
+            vec![Outcome::Failed, Outcome::DeadLettered]
+        } else {
+            filter.outcomes.clone()
+        };
+        super::pipeline::warn_of_later_failures(&client, &args.topic, &JobFilter { outcomes, ..filter }).await;
+    }
     failed.map_err(naming_flag)
 }

@@ -61,6 +61,10 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         })
         .collect();
     output::table(&["OPERATOR", "TYPE", "VERSION", "STATE", "LABEL", "HOST", "PID", "RUNNING", "SCHEMAS"], &rows)?;
+    for operator in operators.iter().filter(|it| !is_stale && !it.waits_for.is_empty()) {
+        let wire::OperatorRegistration { operator_id, pid, .. } = operator.registration.clone().unwrap_or_default();
+        output::line(format_args!("{operator_id} (process {pid}) waits for {}", operator.waits_for))?;
+    }
     stops.iter().try_for_each(|wire::OperatorStop { operator_type, subject, time_ms, reason, queues, .. }| {
         let reason = if reason.is_empty() { String::new() } else { format!(": {reason:?}") };
         let held = if queues.is_empty() { String::new() } else { format!("; it holds {}", queues.join(", ")) };
@@ -97,6 +101,7 @@ pub(super) fn operator_document(operator: &wire::OperatorStatus) -> Value {
         "host": Some(registration.host).filter(|host| !host.is_empty()),
         "pid": Some(registration.pid).filter(|pid| *pid > 0),
         "running_jobs": operator.running_jobs,
+        "waits_for": Some(&operator.waits_for).filter(|amounts| !amounts.is_empty()),
         "live": operator.live,
         "last_heartbeat_ms": operator.last_heartbeat_ms,
     })

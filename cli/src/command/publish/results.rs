@@ -1,8 +1,10 @@
 //! The results of published jobs, in input order.
 
 use std::collections::VecDeque;
+use std::sync::Once;
 use std::time::Duration;
 
+use arqon_proto::provenance::HANDOVER_SCHEMA;
 use arqon_sdk::{Client, Error, JobHandle, JobOutcome, Receipt};
 use serde_json::{Value, json};
 use tokio::task::{JoinError, JoinHandle};
@@ -23,7 +25,13 @@ type Ended = (JobOutcome, Option<String>);
 /// Waits for a job or, if it `follows` handovers, for its last step.
 pub(super) async fn wait_for(job: &JobHandle, follows: bool) -> Result<Ended, Error> {
     if !follows {
-        return Ok((job.result().await?, None));
+        let outcome = job.result().await?;
+        if outcome.result().is_some_and(|result| &*result.schema == HANDOVER_SCHEMA) {
+            static WARNED: Once = Once::new();
+            let warning = "a job has handed over to another, whose outcome is unknown; pass --pipeline to wait for it";
+            WARNED.call_once(|| eprintln!("arqon: warning: {warning}"));
+        }
+        return Ok((outcome, None));
     }
     let (step, outcome) = job.final_result().await?;
     Ok((outcome, Some(position(&step).to_string())))

@@ -48,6 +48,9 @@ pub struct SetArgs {
     /// Turn --require-idempotence off
     #[arg(long)]
     no_require_idempotence: bool,
+    /// Job ids that each partition remembers, for a day at most: 200000 (the default) to 2000000
+    #[arg(long, value_name = "N")]
+    job_ids: Option<u32>,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -75,6 +78,7 @@ pub async fn set(args: SetArgs) -> Result<(), Failure> {
         large_payloads,
         require_silence,
         require_idempotence,
+        job_ids: args.job_ids,
     };
     let client = args.connect.client().await?;
     let before = client.queue_settings(&topic).await?;
@@ -100,6 +104,7 @@ pub(in crate::command) fn text(settings: &QueueSettings) -> Option<String> {
         settings.large_payloads.then(|| "large payloads".to_owned()),
         settings.require_silence.then(|| "requires silence".to_owned()),
         settings.require_idempotence.then(|| "requires idempotence".to_owned()),
+        concurrency("job ids", settings.job_ids),
     ];
     Some(parts.into_iter().flatten().collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
 }
@@ -117,6 +122,7 @@ pub(in crate::command) fn document(settings: &QueueSettings) -> Value {
         "large_payloads": settings.large_payloads,
         "require_silence": settings.require_silence,
         "require_idempotence": settings.require_idempotence,
+        "job_ids": concurrency(settings.job_ids),
     })
 }
 

@@ -30,6 +30,7 @@ const TESTED_ELSEWHERE: &[(&str, &[&str])] = &[
             "python-celery",
             "python-client",
             "python-events",
+            "python-gpus",
             "python-hardware",
             "python-history",
             "python-jobs",

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import inspect
+import math
 import os
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+import weakref
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from .._core import Topic
+from ..capacity.member import Capacity, Member, Share, share_of
 from ..client import BusClient
 from ..connection import Compression, Token, logger
 from ..errors import Invalid
@@ -58,6 +61,8 @@ class App:
 
     `App("search", version=COMMIT)` gives all tasks that version, and `arqon app` releases them together. Without
     `version`, the first argument is the URL. `replay_safe` is the default of its tasks; see `TaskOptions`.
+
+    With `namespace=True`, the names of its tasks and queues start with its own, as in `search.rank.jobs`.
     """
 
     def __init__(
@@ -73,6 +78,7 @@ class App:
         timeout: float = 30.0,
         compression: Compression | None = None,
         replay_safe: bool | None = None,
+        namespace: bool = False,
     ) -> None:
         self._defaults: TaskOptions = {} if replay_safe is None else {"replay_safe": replay_safe}
         check(self._defaults)
@@ -83,6 +89,9 @@ class App:
             self.name = str(name_or_url)
         elif url is None:
             url = name_or_url
+        if namespace and self.name is None:
+            raise Invalid("namespace: needs the app's name and version", "INVALID", field="namespace")
+        self._prefix = f"{self.name}." if namespace else ""
 
         def connect() -> BusClient:
             if isinstance(url, str) and url is name_or_url and ":" not in url:
@@ -96,6 +105,8 @@ class App:
         """By process."""
         self._queues: dict[str, Topic] = {}
         self._running: dict[Task[..., Any, Any], BusClient] = {}
+        self._members: weakref.WeakValueDictionary[str, Member] = weakref.WeakValueDictionary()
+        """By the limits that `start` was given, while a task uses them."""
 
     @property
     def bus(self) -> BusClient:
@@ -142,17 +153,46 @@ class App:
 
         return decorate if function is None else decorate(function)
 
-    def start(self, *names: str, labels: Sequence[str] = (), replays: Replays | None = None) -> None:
-        """Starts or restarts these tasks, or all, in the background of this process, as in a notebook."""
+    def start(
+        self,
+        *names: str,
+        labels: Sequence[str] = (),
+        replays: Replays | None = None,
+        concurrency: int | None = None,
+        offers: Mapping[str, float] | None = None,
+        pool: str | None = None,
+    ) -> None:
+        """Starts or restarts these tasks, or all, in the background of this process, as in a notebook.
+
+        The last three are as the flags of `worker`. By default it offers just enough for the largest call of a task.
+        """
         self.stop(*names)
-        operators = self._operators(names, labels, replays, THREAD_COUNT)
+        if offers is None:
+            uses = [task._options.get("uses", {}) for task in self.tasks.values()]
+            offers = {name: math.ceil(max(other.get(name, 0) for other in uses)) for one in uses for name in one}
+        member = self._member(concurrency, offers, pool)
+        operators = self._operators(names, labels, replays, max(THREAD_COUNT, concurrency or 0), member)
         for task, operator in operators.items():
             operator.start()
             self._running[task] = operator
         apply_when_live(operators)
 
+    def _member(self, concurrency: int | None, offers: Mapping[str, float], pool: str | None) -> Member | None:
+        if concurrency is None and not offers and pool is None:
+            return None
+        key = repr((concurrency, offers, pool))
+        if (member := self._members.get(key)) is None:
+            directory = ExitStack()
+            member = self._members[key] = Member(directory.enter_context(Capacity.open(concurrency, offers, pool)))
+            weakref.finalize(member, directory.close)
+        return member
+
+    def _full_names(self, names: Iterable[str]) -> list[str]:
+        return [name if name in self.tasks else self._prefix + name for name in names]
+
     def stop(self, *names: str) -> None:
         """Stops these started tasks, or all. Running jobs have 20 s to finish."""
+        names = tuple(self._full_names(names))
         running = [self._running.pop(task) for task in list(self._running) if task.name in names or not names]
         with ExitStack() as waits:
             for operator in running:
@@ -167,12 +207,18 @@ class App:
                 logger.warning("%s has new options; its earlier definition runs until the next start()", task.name)
 
     def _operators(
-        self, names: Sequence[str], labels: Sequence[str], replays: Replays | None, thread_count: int
+        self,
+        names: Sequence[str],
+        labels: Sequence[str],
+        replays: Replays | None,
+        thread_count: int,
+        member: Member | None,
     ) -> dict[Task[..., Any, Any], BusClient]:
         """Prepares the queue and registers an operator for each task that a worker with these labels runs."""
+        names = self._full_names(names)
         for name in set(names) - self.tasks.keys():
             raise Invalid(f"there is no task {name}; the app has {', '.join(self.tasks)}", "INVALID", field="task")
-        operators = {}
+        shares = {}
         for task in (self.tasks[name] for name in dict.fromkeys(names or self.tasks)):
             if missing := sorted(set(task._options.get("needs", ())) - set(labels_of(labels))):
                 reason = f"{task.name} needs the label {', '.join(missing)}, which this worker lacks"
@@ -180,13 +226,18 @@ class App:
                     raise Invalid(reason, "INVALID", field="labels")
                 logger.warning("%s; it does not run here", reason)
             else:
-                operators[task] = self._operator(task, labels, replays, thread_count)
-        if not operators:
+                shares[task] = share_of(member, task.topic, task._options.get("uses", {}))
+        if not shares:
             raise Invalid("the app has no task that this worker can run", "INVALID", field="task")
-        return operators
+        return {task: self._operator(task, labels, replays, thread_count, share) for task, share in shares.items()}
 
     def _operator(
-        self, task: Task[..., Any, Any], labels: Sequence[str], replays: Replays | None, thread_count: int
+        self,
+        task: Task[..., Any, Any],
+        labels: Sequence[str],
+        replays: Replays | None,
+        thread_count: int,
+        share: Share | None,
     ) -> BusClient:
         handler, options = Handler(task), subscribe_options(task._options) | ({"replays": replays} if replays else {})
         if "schedule" in task._options:
@@ -210,6 +261,7 @@ class App:
         # A client runs one operator, so each task gets its own on the shared connection.
         operator = object.__new__(BusClient)
         operator._connection = self.bus._connection
+        operator._operator.share = share
         limits = {"max_parallel_jobs": parallelism}
         registration: OperatorOptions = {"version": task.version, "labels": labels, "resource_limits": limits}
         if self.name:

@@ -152,7 +152,11 @@ class Call(Generic[R_co]):
         origin = Origin.of_caller(self.task.app.bus)
         if origin is None or self.task._job_options.get("job_id"):
             job_id = self.task._job_options.get("job_id")
-            return TaskHandle(self.task, self._submit(job_id, self._members(job_id)))
+            job = self._submit(job_id, self._members(job_id))
+            if job_id and (not job.receipt or job.receipt.duplicate) and self._differs_from(job):
+                message = "the job id %r already belongs to %s/%d/%d, which has other arguments; its result is returned"
+                logger.warning(message, job_id, *job.location)
+            return TaskHandle(self.task, job)
         job_id = origin.next_id(self._digest())
         members = self._members(job_id)
         if origin.is_repeated:

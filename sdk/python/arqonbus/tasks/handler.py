@@ -9,17 +9,27 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent import futures
-from typing import Any
+from typing import Any, cast
 
 from .. import arrays, values
 from .._core import Event
 from ..batch import Unstarted, results_of
 from ..client import BusClient
 from ..connection import logger
-from ..errors import AccessDenied, BusError, Invalid, JobFailed, NoResult, NotFound, QuotaExceeded, UnknownOutcome
+from ..errors import (
+    TRACEBACK_HEADER,
+    AccessDenied,
+    BusError,
+    Invalid,
+    JobFailed,
+    NoResult,
+    NotFound,
+    QuotaExceeded,
+    UnknownOutcome,
+)
 from ..event import new_event, seconds
 from ..handles import result_of
-from ..job import CANCEL_DELAY, JobMessage, Retry, blocking, current, run_blocking
+from ..job import CANCEL_DELAY, Execution, JobMessage, Retry, blocking, current, run_blocking
 from ..joins import deadline_of, next_joined
 from .calls import Call, TaskHandle
 from .mapping import TaskMap
@@ -137,7 +147,11 @@ def _end(job: JobMessage, problem: BusError) -> object:
     if problem.retryable or isinstance(problem, UnknownOutcome | QuotaExceeded):
         return Retry(reason=str(problem))
     logger.warning("%s failed outside its function: %s %s", job._execution, problem.code, problem.field)
-    return new_event({"job_id": job.job_id, "error": str(problem)}, outcome="failed")
+    member = problem.__cause__
+    has_traceback = cast(Execution, job._execution).subscription.options.get("tracebacks", True)
+    traceback = member.traceback if isinstance(member, JobFailed) and has_traceback else None
+    headers = {TRACEBACK_HEADER: traceback} if traceback else None
+    return new_event({"job_id": job.job_id, "error": str(problem)}, headers=headers, outcome="failed")
 
 
 def _joined_values(bus: BusClient, follow_up: JobMessage, read: Callable[[str, Event], Any]) -> list[Any]:
@@ -156,7 +170,7 @@ def _joined_values(bus: BusClient, follow_up: JobMessage, read: Callable[[str, E
             results.append(read(member.location[0], result_of(ended or "unfinished")))
         except (JobFailed, NoResult) as problem:
             reference = "/".join(map(str, member.location))
-            raise BusError(f"the joined job {reference} failed: {problem}", problem.code, field=reference) from None
+            raise BusError(f"the joined job {reference} failed: {problem}", problem.code, field=reference) from problem
     return results
 
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, Literal, cast
 
 from .._core import Topic
+from ..capacity.claims import amounts_of
 from ..client import BusClient
 from ..connection import logger
 from ..errors import AccessDenied, BusError, Invalid, NotFound
@@ -31,6 +32,8 @@ class TaskOptions(QueueChange, total=False):
     """The schema name of its jobs, such as `count.job.v1`. Its workers declare it, and fail jobs with another."""
     needs: Sequence[str]
     """Only a worker with all these labels runs the task."""
+    uses: Mapping[str, float]
+    """What one call or batch takes of its worker's offers, such as `{"gpu": 0.5, "vram_gb": 8}`."""
     priority: int
     ttl: Seconds
     retries: int
@@ -45,7 +48,10 @@ class TaskOptions(QueueChange, total=False):
     linger: Seconds
     """How long a batch waits for more jobs. Default: 10 ms."""
     parallelism: int
-    """Concurrent calls in one process. Default: 32 if `async`, 1 if batched or with several processes, else 4."""
+    """Concurrent calls in one process. Default: 32 if `async`, 1 if batched or with several processes, else 4.
+
+    A worker's `--concurrency` raises the last two.
+    """
     partitions: int
     """For a new queue. Default: 1."""
     schedule: str
@@ -99,6 +105,7 @@ def check(options: TaskOptions) -> None:
             raise Invalid(f"{name} is {text!r}, it must be a string", "INVALID", field=name)
     for name in () if "schedule" in options else _pick(options, "zone", "overlap", "catch_up"):
         raise Invalid(f"{name}: needs schedule", "INVALID", field=name)
+    amounts_of(options.get("uses", {}), "uses")
     check_subscription(subscribe_options(options))
     normalized(_pick(options, *QueueChange.__annotations__))
     new_event(**job_options(options))

@@ -15,6 +15,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from ..capacity.claims import shown
+from ..capacity.member import Member
 from ..connection import logger
 from ..errors import Invalid
 from ..event import seconds
@@ -30,6 +32,7 @@ READY, RETIRING, STOP = b"R", b"X", b"S"
 DRAINED = b"D"
 """All of the process's jobs have ended in time."""
 POLL_SECONDS = 0.1
+THREAD_COUNT_MAX = 1_000
 
 
 def load(target: str) -> App:
@@ -49,12 +52,17 @@ def load(target: str) -> App:
     return app
 
 
-def serve(arguments: Namespace, supervisor: socket.socket) -> None:
+def serve(arguments: Namespace, supervisor: socket.socket, member: Member | None) -> None:
     app = load(arguments.app)
     # After the import, so that the application's own configuration wins.
     logging.basicConfig(level=arguments.log_level.upper(), format="%(asctime)s %(levelname)s [%(process)d] %(message)s")
     thread_count = THREAD_COUNT if arguments.processes == 1 else 1
-    operators = app._operators(arguments.task, arguments.label, arguments.replays, thread_count)
+    thread_count = max(
+        thread_count, min(math.ceil((arguments.concurrency or 0) / arguments.processes), THREAD_COUNT_MAX)
+    )
+    operators = app._operators(arguments.task, arguments.label, arguments.replays, thread_count, member)
+    if member is not None and arguments.pool:
+        logger.info("sharing %s through %s", shown(member.capacity.offers), member.capacity.directory)
     runs, threads = [], []
     with ExitStack() as signals:
         for task, operator in operators.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import socket
@@ -9,14 +10,45 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 
+from ..capacity.member import Capacity, Member
+from ..capacity.pool import Pool
 from ..process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, terminal_mark
 from .serving import DRAINED, POLL_SECONDS, READY, RETIRING, STOP
 
 SOCKET_VARIABLE = "ARQONBUS_SUPERVISOR_FD"
+MEMBER_VARIABLE = "ARQONBUS_POOL_MEMBER"
 RESTART_DELAY = 1.0
 EXIT_GRACE = 15.0
 """Seconds after the drain time until a process is killed."""
+
+
+class Members:
+    """Joins the pool for each process. Its claims last until it and the processes that it has left behind have ended."""
+
+    def __init__(self, capacity: Capacity) -> None:
+        self.capacity = capacity
+        self.pool = Pool(Path(capacity.directory))
+        self.descriptors: dict[str, int] = {}
+
+    def add(self) -> str:
+        name, descriptor = self.pool.join(self.capacity.offers)
+        self.descriptors[name] = descriptor
+        return name
+
+    def remove(self, name: str) -> None:
+        if name in self.descriptors:
+            os.close(self.descriptors.pop(name))
+
+
+def inherited_member() -> Member | None:
+    """In a process that the supervisor has started."""
+    if (text := os.environ.pop(MEMBER_VARIABLE, None)) is None:
+        return None
+    capacity, name, descriptor = json.loads(text)
+    os.set_inheritable(descriptor, False)
+    return Member(Capacity(**capacity), name)
 
 
 class Child:
@@ -25,17 +57,23 @@ class Child:
     If it ends before its jobs do, so do the processes whose job is unknown, such as those that C code has started.
     """
 
-    def __init__(self, index: int, reaper: Reaper) -> None:
+    def __init__(self, index: int, reaper: Reaper, members: Members | None) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.setblocking(False)
         self.messages, self.started = b"", time.monotonic()
         mark = terminal_mark()
+        self._members = members
         with theirs:
             environment = os.environ | {SOCKET_VARIABLE: str(theirs.fileno()), "ARQONBUS_PROCESS_INDEX": str(index)}
+            descriptors = [theirs.fileno()]
+            if members is not None:
+                self._member = members.add()
+                descriptors.append(members.descriptors[self._member])
+                environment[MEMBER_VARIABLE] = json.dumps([vars(members.capacity), self._member, descriptors[-1]])
             self.process = subprocess.Popen(
                 [sys.executable, *sys.orig_argv[1:]],
                 env=environment | {MARK_VARIABLE: mark},
-                pass_fds=[theirs.fileno()],
+                pass_fds=descriptors,
                 start_new_session=not mark,
             )
         self._reaper = reaper
@@ -52,6 +90,8 @@ class Child:
             if DRAINED not in self.messages:
                 self._tree.end(ORPHAN_GRACE)
             self._reaper.release(self)
+            if self._members is not None:
+                self._members.remove(self._member)
         return code
 
     def stop(self) -> None:
@@ -62,7 +102,7 @@ class Child:
             self.process.terminate()
 
 
-def supervise(process_count: int, drain: float) -> int:
+def supervise(process_count: int, drain: float, members: Members | None = None) -> int:
     """Replaces processes that crash or hang, until a signal or an error that a restart cannot fix. Returns the exit code."""
     signals: list[int] = []
     for number in signal.SIGINT, signal.SIGTERM:
@@ -71,7 +111,7 @@ def supervise(process_count: int, drain: float) -> int:
         # A closing terminal may send it twice, which must not cut the drain short.
         signal.signal(signal.SIGHUP, lambda number, _: None if signals else signals.append(number))
     reaper = Reaper(EXIT_GRACE)
-    children, has_run, has_failed = [Child(index, reaper) for index in range(process_count)], False, False
+    children, has_run, has_failed = [Child(index, reaper, members) for index in range(process_count)], False, False
     retired: list[Child] = []
     while not signals and not has_failed:
         for index, child in enumerate(children):
@@ -89,11 +129,21 @@ def supervise(process_count: int, drain: float) -> int:
                         f"arqonbus: process {child.process.pid} ended with code {code}; restarting it", file=sys.stderr
                     )
                 retired.append(child)
-                children[index] = Child(index, reaper)
+                children[index] = Child(index, reaper, members)
         retired = [child for child in retired if child.poll() is None]
+        _reap_orphans({child.process.pid for child in children + retired})
         time.sleep(POLL_SECONDS)
     is_drained = _stop(children + retired, time.monotonic() + drain + EXIT_GRACE, signals)
     return int(has_failed or not is_drained)
+
+
+def _reap_orphans(children: set[int]) -> None:
+    """The first process of a container inherits all orphans."""
+    with suppress(ChildProcessError):
+        while os.getpid() == 1 and (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)):
+            if ended.si_pid in children:
+                return
+            os.waitpid(ended.si_pid, 0)
 
 
 def _stop(children: list[Child], deadline: float, signals: list[int]) -> bool:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack
 from .. import side_calls, tables
 from .._core import Topic
 from ..arrays import class_of
+from ..connection import logger
 from ..errors import Invalid
 from ..event import JobOptions, new_event
 from ..progress import Progress
@@ -40,7 +41,7 @@ class Task(Generic[P, R_co, Direct_co]):
         check(options)
         functools.update_wrapper(self, function, updated=())
         self.app, self.function, self._options = app, function, options
-        self.name = options.get("name") or function.__name__
+        self.name = app._prefix + (options.get("name") or function.__name__)
         self.version = options.get("version", app.version or "1")
         if app.version not in (None, self.version):
             message = f"version: {self.name} has the version of its app, {app.name}@{app.version}; remove version="
@@ -66,7 +67,19 @@ class Task(Generic[P, R_co, Direct_co]):
         bus, queues = self.app.bus, self.app._queues
         if self.topic not in queues:
             queues[self.topic] = open_queue(bus, self.topic, self._options)
+            self._warn_of_owner(queues[self.topic])
         return queues[self.topic]
+
+    def _warn_of_owner(self, queue: Topic) -> None:
+        owners = {version.partition("@")[0] for version in queue._app_versions}
+        if self.app.name and owners and self.app.name not in owners:
+            logger.warning(
+                "%s belongs to the app %s, whose task runs these jobs instead of that of %s; pass namespace=True to App, "
+                "or name= to the task",
+                self.topic,
+                min(owners),
+                self.app.name,
+            )
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Direct_co:
         return self.function(*args, **kwargs)

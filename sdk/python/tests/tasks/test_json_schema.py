@@ -68,6 +68,7 @@ CASES = [
     (Annotated[float, Field(ge=0)], [0, math.inf], [-1, {"$float": "-Infinity"}, {"$float": "NaN"}]),
     (Annotated[float, Field(multiple_of=0.1)], [0.3], ["a"]),
     (Annotated[str, Field(pattern="^a", max_length=2)], ["ab"], ["b", "abc"]),
+    (Annotated[str, Field(pattern=r"^\w+$", max_length=3)], ["Zoë"], ["Zoës"]),
     (bytes, [b"", b"\xff\0", "text"], [1, {"$bytes": "!"}]),
     (datetime, [NAIVE, NAIVE.replace(tzinfo=UTC), "2026-12-24 08:30Z"], ["soon", 1]),
     (Annotated[date, Field(gt=date.min)], [DAY], ["2026-12-24T08:30:00"]),

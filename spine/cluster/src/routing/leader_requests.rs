@@ -134,6 +134,9 @@ leader_requests! {
     AddGroup = "add-group": AddGroupRequest => PauseAnswer, pause_answer::Done(bool) = add_group;
     /// Returns those of some jobs that have not ended.
     OpenJobs = "open-jobs": OpenJobsRequest => OpenJobsAnswer, open_jobs_answer::Offsets(Bytes) = open_jobs;
+    /// Returns the keys that have left the partition, and still have jobs in it that a group must run first.
+    FindMovedKeys = "moved-keys": MovedKeysRequest => MovedKeysAnswer, moved_keys_answer::Found(wire::MovedKeys)
+        = Partition::moved_keys;
     /// Returns the latest runs of some jobs, with their results and handovers.
     FindSteps = "find-steps": FindStepsRequest => FindStepsAnswer, find_steps_answer::Found(wire::FoundSteps)
         = Partition::find_steps;
@@ -256,7 +259,8 @@ impl LeaderRequest for DeadLetters {
                 return partition.dead_letters().map(DeadLettersOutcome::Listed);
             }
             let jobs_topic = request.retry.then_some(&*request.jobs_topic);
-            partition.retry_or_drop_dead_letters(&request.offsets, jobs_topic).await.map(DeadLettersOutcome::Handled)
+            let (handled, refusal) = partition.retry_or_drop_dead_letters(&request.offsets, jobs_topic).await?;
+            refusal.filter(|_| !request.lists_refusals).map_or(Ok(DeadLettersOutcome::Handled(handled)), Err)
         })
     }
 

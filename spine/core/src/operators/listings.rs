@@ -86,6 +86,7 @@ impl Operators {
                 live: entry.live,
                 last_heartbeat_ms: entry.last_heartbeat_ms,
                 running_jobs: if entry.live { entry.running_jobs } else { 0 },
+                waits_for: if entry.live { entry.waits_for.clone() } else { String::new() },
             })
             .collect()
     }

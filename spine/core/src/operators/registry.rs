@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 use super::{DeadInstance, EXPIRY, Observation, OperatorKey};
 
+const WAITS_FOR_SIZE_MAX: usize = 200;
+
 /// Instances that stay listed after they have expired or left. Those silent the longest are forgotten first.
 pub(super) const DEAD_COUNT_MAX: usize = 10_000;
 /// A running operator registers again well within this time.
@@ -31,6 +33,7 @@ pub(super) struct Entry {
     pub last_heartbeat_ms: u64,
     /// As of the last heartbeat.
     pub running_jobs: u32,
+    pub waits_for: String,
     /// The different ways in which it has asked this node for jobs, oldest first.
     pub polls: Vec<Poll>,
     /// When each worker that is named like an instance, but matches none, first asked to act for this operator.
@@ -115,6 +118,7 @@ impl Registry {
             }
             if !entry.live {
                 entry.running_jobs = 0;
+                entry.waits_for.clear();
             }
             entry.registration = registration;
             entry.has_left = false;
@@ -148,6 +152,7 @@ impl Registry {
         entry.renew(seen);
         entry.has_left = heartbeat.leaving;
         entry.running_jobs = heartbeat.running_jobs;
+        entry.waits_for = heartbeat.waits_for.chars().filter(char::is_ascii_graphic).take(WAITS_FOR_SIZE_MAX).collect();
         self.set_live(&key, seen.is_fresh && !heartbeat.leaving);
         if heartbeat.leaving {
             self.set_roster(&key, None);
@@ -265,6 +270,7 @@ impl Entry {
             last_seen: seen.at,
             last_heartbeat_ms: seen.time_ms,
             running_jobs: 0,
+            waits_for: String::new(),
             polls: Vec::new(),
             unmatched: BTreeMap::new(),
             roster: None,

@@ -47,7 +47,7 @@ fn heartbeat(leaving: bool) -> Batch {
 
 fn heartbeat_of(leaving: bool, instance: &str) -> Batch {
     let instance = instance.to_owned();
-    let message = wire::OperatorHeartbeat { operator_id: "g1".into(), running_jobs: 0, leaving, instance };
+    let message = wire::OperatorHeartbeat { operator_id: "g1".into(), leaving, instance, ..Default::default() };
     batch(HEARTBEAT_SCHEMA, message.encode_to_vec())
 }
 

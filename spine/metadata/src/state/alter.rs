@@ -33,6 +33,9 @@ impl MetadataState {
         self.check_applicable(&config, command)?;
         let queue = queue_settings::changed(topic.queue, command.queue.unwrap_or_default(), config.partitions)?;
         self.check_rig_settings(&config, queue)?;
+        if queue.job_ids > 0 {
+            self.require_feature(Feature::JobIdCounts)?;
+        }
         self.check_compression(&config)?;
         self.check_kafka_settings(&config)?;
         self.check_message_size(&config)?;

@@ -21,7 +21,13 @@ pub(super) fn changed(
         large_payloads: change.large_payloads.unwrap_or(known.large_payloads),
         require_silence: change.require_silence.unwrap_or(known.require_silence),
         require_idempotence: change.require_idempotence.unwrap_or(known.require_idempotence),
+        job_ids: change.job_ids.unwrap_or(known.job_ids),
     };
+    let allowed = limits::JOB_ID_COUNT_MAX..=limits::JOB_IDS_SETTING_MAX;
+    if let Some(count) = change.job_ids.filter(|count| !allowed.contains(&(*count as usize))) {
+        let problem = format!("job_ids is {count}; it must be from {} to {}", allowed.start(), allowed.end());
+        return Err(invalid("job_ids", problem));
+    }
     if (1..partition_count).contains(&settings.concurrency) {
         let problem = format!(
             "concurrency is {}, but it is divided among {partition_count} partitions and each needs at least 1; \

@@ -139,6 +139,9 @@ pub(crate) fn check_batch(
     if jobs.is_empty() {
         return Ok(None);
     }
+    if let Some(job) = jobs.iter_mut().flatten().find(|job| !job.id.is_empty()) {
+        job.id_count_max = replica.settings().queue.job_ids;
+    }
     check_stamps(replica, jobs.iter().flatten())?;
     Ok(Some(jobs))
 }

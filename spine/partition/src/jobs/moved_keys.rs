@@ -1,13 +1,19 @@
-//! Keeps new jobs out of a partition that their key is leaving, or has left. See docs/internals/adr/0050-key-order.md.
+//! Keeps new jobs out of a partition that their key is leaving, or has left, and finds the jobs that such keys have left
+//! behind. See docs/internals/adr/0050-key-order.md.
+
+use std::collections::BTreeMap;
 
 use arqon_proto::{
-    Batch, DecodeError, IN_ORDER_HEADER, TopicClass, is_fence_closed,
+    Batch, DecodeError, IN_ORDER_HEADER, TopicClass, is_fence_closed, key_hash,
     provenance::{JobLink, PARENT_HEADER},
-    records, retried_run,
+    records, retried_run, wire,
 };
 use arqon_spine_core::error::{Error, bad_batch, invalid};
 
-use crate::{Replica, error::overloaded};
+use crate::{Replica, error::overloaded, log::scan::Scanner};
+
+/// Bytes that one request for moved keys reads.
+const SEARCH_SIZE: usize = 4 << 20;
 
 /// # Errors
 /// OVERLOADED while the queue tries to spread its keys; VALIDATION_ERROR for a retry that would escape the order or the
@@ -65,8 +71,46 @@ fn check_retries(replica: &Replica, batch: &Batch, key_count: u32, has_key_limit
     let Some((partition, offset)) = moved_run else { return Ok(()) };
     let problem = format!(
         "cannot retry job {}/{partition}/{offset}: its key has moved to another partition, so the retry would escape the key's order \
-         and limits; submit it as a new job",
+         and limits; `arqon job retry` submits it there as a separate job",
         replica.topic.name
     );
     Err(invalid("key", problem))
+}
+
+/// One step of the search that `request` describes. A stale state only reports too many keys.
+///
+/// # Errors
+/// NOT_LEADER, or the log cannot be read.
+pub(crate) async fn find_unsettled(
+    replica: &Replica,
+    request: &wire::MovedKeysRequest,
+) -> Result<wire::MovedKeys, Error> {
+    replica.require_leader()?;
+    let start = request.start.max(replica.log_start().0);
+    if start >= request.end {
+        return Ok(wire::MovedKeys { searched_end: request.end, ..Default::default() });
+    }
+    let batches = Scanner::new(replica, 0).read_from(start, SEARCH_SIZE).await?;
+    let last = batches.last().ok_or_else(|| overloaded("the jobs are not readable yet"))?;
+    let partitioner = replica.topic.partitioner();
+    let mut jobs = Vec::new();
+    for batch in &batches {
+        let read = records::<DecodeError>(batch, |index, job| {
+            let offset = batch.header.base_offset.0 + u64::from(index);
+            if (start..request.end).contains(&offset)
+                && job.header(IN_ORDER_HEADER).is_some()
+                && let Some(key) = key_hash(job.key)
+                && partitioner.partition_of(job.key, request.partition_count.max(1)) == request.partition
+            {
+                jobs.push((key, offset));
+            }
+            Ok(())
+        });
+        read.map_err(|cause| bad_batch(&cause))?;
+    }
+    if let Some(queue) = replica.machine.lock().state.queue(&request.worker_group) {
+        jobs.retain(|(_, offset)| !queue.is_settled(*offset));
+    }
+    let (keys, offsets) = BTreeMap::from_iter(jobs.into_iter().rev()).into_iter().unzip();
+    Ok(wire::MovedKeys { keys, offsets, searched_end: last.header.next_offset().0 })
 }

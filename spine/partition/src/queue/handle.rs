@@ -175,7 +175,7 @@ impl QueueHandle {
         if !unsent.granted.steps.is_empty() {
             step_gate::filter(&mut unsent).await?;
         }
-        self.spread_gate.filter(&mut unsent).await
+        self.spread_gate.filter(&mut unsent, &self.replica).await
     }
 
     /// See [`wire::FindStepsRequest`].
@@ -423,7 +423,14 @@ impl QueueHandle {
                 let (reply, response) = oneshot::channel();
                 let _ =
                     self.send(Request::Explain(WaitingJob { offset, needs: job.needs.join(","), schema, key }, reply));
-                for (name, wait) in response.await.unwrap_or_default() {
+                for (name, mut wait) in response.await.unwrap_or_default() {
+                    if wait.reason() == WaitReason::RetryDelay
+                        && let Some((partition, earlier)) = key.and_then(|key| self.spread_gate.earlier_job(&name, key))
+                    {
+                        let topic = &self.replica.topic.name;
+                        let message = format!("job {topic}/{partition}/{earlier} has the same key, and has not ended");
+                        wait = JobWait { reason: WaitReason::KeyOrder.into(), message };
+                    }
                     match job.groups.iter_mut().find(|group| group.group == name) {
                         Some(group) if !matches!(group.state(), JobState::Waiting | JobState::Retrying) => continue,
                         Some(group) => group.wait = Some(wait.clone()),

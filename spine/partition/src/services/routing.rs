@@ -56,6 +56,14 @@ pub trait RoutingServices {
         offsets: &RoaringTreemap,
     ) -> BoxFuture<'static, Result<RoaringTreemap, Error>>;
 
+    /// Searches a jobs partition, which any node may lead, for the unsettled jobs of keys that have left it.
+    fn moved_keys(
+        &self,
+        jobs: Arc<wire::TopicConfig>,
+        partition: u32,
+        request: wire::MovedKeysRequest,
+    ) -> BoxFuture<'static, Result<wire::MovedKeys, Error>>;
+
     /// Searches the results of a jobs partition, which any node may lead.
     fn find_results(
         &self,

@@ -123,7 +123,7 @@ async fn an_artifact_is_kept_while_its_job_is_scheduled_dead_lettered_and_retrie
     };
     timeout(TIMEOUT, dead_lettered).await.unwrap();
     assert!(dead.status().artifacts_ms > 0, "the dead letter references the artifact too");
-    assert_eq!(dead.retry_or_drop_dead_letters(&[0], Some(JOBS)).await.unwrap().count, 1);
+    assert_eq!(dead.retry_or_drop_dead_letters(&[0], Some(JOBS)).await.unwrap().0.count, 1);
     assert_eq!(take_one(&jobs).await.0, "next month");
 }
 

@@ -170,6 +170,15 @@ impl RoutingServices for Shared {
         })
     }
 
+    fn moved_keys(
+        &self,
+        _jobs: Arc<wire::TopicConfig>,
+        _partition: u32,
+        _request: wire::MovedKeysRequest,
+    ) -> BoxFuture<'static, Result<wire::MovedKeys, Error>> {
+        unreachable!("these queues have one partition")
+    }
+
     fn find_results(
         &self,
         _jobs: Arc<wire::TopicConfig>,

@@ -481,10 +481,10 @@ async fn a_dead_letter_is_retried_once_or_dropped() {
     // The response is lost, so the request is retried.
     cluster.shared.lost_response_count.store(1, Ordering::Relaxed);
     dead.retry_or_drop_dead_letters(&[poison], Some(JOBS)).await.unwrap_err();
-    let handled = dead.retry_or_drop_dead_letters(&[poison], Some(JOBS)).await.unwrap();
+    let (handled, _) = dead.retry_or_drop_dead_letters(&[poison], Some(JOBS)).await.unwrap();
     assert_eq!((handled.count, handled.jobs.len()), (1, 0));
-    assert_eq!(dead.retry_or_drop_dead_letters(&[worse, 9], None).await.unwrap().count, 1);
-    assert_eq!(dead.retry_or_drop_dead_letters(&[0, 1], Some(JOBS)).await.unwrap().count, 0);
+    assert_eq!(dead.retry_or_drop_dead_letters(&[worse, 9], None).await.unwrap().0.count, 1);
+    assert_eq!(dead.retry_or_drop_dead_letters(&[0, 1], Some(JOBS)).await.unwrap().0.count, 0);
     let letters = dead.dead_letters().unwrap();
     assert_eq!((letters.end, letters.handled), (2, vec![wire::OffsetRange { first: 0, count: 2, attempt: 0 }]));
     let (payload, lease) = take_one(&jobs).await;

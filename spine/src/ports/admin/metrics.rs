@@ -211,7 +211,7 @@ impl MetricWriter<'_> {
         let help = "While the time is in doubt: how far the clock is ahead of the held time, by which data is deleted";
         self.gauge("clock_doubt_seconds", help, held_back_ms / 1_000)?;
         let problems = node.reports.problems().map(|(kind, lines)| ([("kind", kind)], lines.len()));
-        self.gauges("problems", "Problems of this node, as `arqon cluster status` lists them", problems.into_iter())?;
+        self.gauges("problems", "Problems of this node, as `arqon cluster status` lists them", problems)?;
         self.time_gauge("clock_lateness", "How late the last clock check started", size(health.lateness_ms()))
     }
 

@@ -80,8 +80,13 @@ async fn handle(
     retry: bool,
 ) -> bool {
     shared.note(client, partition, Fact::Handles { letters: letters.to_vec(), retry });
-    let request =
-        wire::HandleDeadLettersRequest { topic: shared.jobs.clone(), partition, offsets: letters.to_vec(), retry };
+    let request = wire::HandleDeadLettersRequest {
+        topic: shared.jobs.clone(),
+        partition,
+        offsets: letters.to_vec(),
+        retry,
+        lists_refusals: false,
+    };
     match shared.call(random, request, async |mut control, request| control.handle_dead_letters(request).await).await {
         Ok(_) => {
             shared.note(client, partition, Fact::Handled { letters: letters.to_vec(), retry });

@@ -99,9 +99,7 @@ impl Plan {
         self.lines.extend([
             format!("{name}: keys and job ids move from {old} to {} partitions", topic.partitions.len()),
             "producers wait a few seconds for the open jobs; if those do not end, nothing changes".to_owned(),
-            "retry failed jobs first: afterwards, one with key order or key limits must be submitted as a new job"
-                .to_owned(),
-            "in a group that is created later, a child of this queue's jobs can overtake earlier jobs of its key"
+            "retry failed jobs first: afterwards, one with key order or key limits is retried as a separate job"
                 .to_owned(),
         ]);
         if change.forget_job_ids {

@@ -43,7 +43,7 @@ struct Retried {
     jobs: Vec<u64>,
     /// How many of the closed ones had another retry already.
     replaced_count: usize,
-    refusal: Option<Error>,
+    refusals: Vec<Error>,
 }
 
 /// The operations on a partition of a dead-letter topic.
@@ -87,7 +87,7 @@ impl DeadLetterAdmin {
         &self,
         offsets: &[u64],
         jobs_topic: Option<&str>,
-    ) -> Result<HandleDeadLettersResponse, Error> {
+    ) -> Result<(HandleDeadLettersResponse, Option<Error>), Error> {
         let replica = &self.replica;
         let term = self.require_dead_letter_leader()?;
         replica.require_feature(Feature::QueueControl)?;
@@ -109,7 +109,7 @@ impl DeadLetterAdmin {
             let shared = replica.machine.lock();
             open.retain(|offset| !shared.state.jobs().handled_dead_letters().contains(*offset));
         }
-        let Retried { closed, jobs, replaced_count, refusal } = match jobs_topic {
+        let Retried { closed, jobs, replaced_count, refusals } = match jobs_topic {
             None => Retried { closed: open, ..Retried::default() },
             Some(topic) => self.retry_all(open, topic).await?,
         };
@@ -121,7 +121,9 @@ impl DeadLetterAdmin {
             proposal.await.map_err(|cause| replica.propose_error(&cause, true))?;
         }
         let count = (closed.len() - replaced_count) as u32;
-        refusal.map_or(Ok(HandleDeadLettersResponse { count, jobs }), Err)
+        let first = refusals.first().cloned();
+        let refusals = refusals.into_iter().map(wire::Error::from).collect();
+        Ok((HandleDeadLettersResponse { count, jobs, refusals }, first))
     }
 
     /// An ordered job is written only after the earlier ones of its key.
@@ -158,7 +160,7 @@ impl DeadLetterAdmin {
                 Ok(None) => {}
                 Err(mut cause) if matches!(cause.kind, ErrorKind::Invalid | ErrorKind::Blocked(_)) => {
                     cause.message = format!("dead letter {}/{offset}: {}", self.replica.partition.0, cause.message);
-                    retried.refusal.get_or_insert(cause);
+                    retried.refusals.push(cause);
                     continue;
                 }
                 Err(cause) => return Err(cause),

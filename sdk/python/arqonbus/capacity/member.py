@@ -1,0 +1,150 @@
+"""What a worker offers, and the claims of one of its processes."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import tempfile
+import threading
+import weakref
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Self
+from uuid import uuid4
+
+from ..errors import Invalid
+from .claims import CONCURRENCY, UNIT, Claim, amounts_of, shown
+from .pool import Pool, directory_of
+
+
+@dataclass(frozen=True)
+class Capacity:
+    """The limits of one worker, in all its processes."""
+
+    limits: dict[str, int]
+    """Its offers and its slots."""
+    directory: str
+
+    @classmethod
+    @contextmanager
+    def open(cls, concurrency: int | None, offers: Mapping[str, float], pool: str | None) -> Iterator[Self]:
+        """Without a `pool`, the worker has one of its own."""
+        limits = amounts_of(offers, "offers")
+        if pool is not None and not limits:
+            raise Invalid("pool: workers share what they offer, and this one offers nothing", "INVALID", field="pool")
+        if concurrency is not None:
+            if type(concurrency) is not int or concurrency < 1:
+                raise Invalid(f"concurrency is {concurrency!r}, it must be 1 or more", "INVALID", field="concurrency")
+            limits[f"{CONCURRENCY}/{uuid4().hex[:16]}"] = concurrency * UNIT
+        if pool is not None:
+            yield cls(limits, str(directory_of(pool)))
+            return
+        with tempfile.TemporaryDirectory(prefix="arqonbus-pool-") as directory:
+            yield cls(limits, directory)
+
+    @property
+    def offers(self) -> dict[str, int]:
+        return {name: amount for name, amount in self.limits.items() if "/" not in name}
+
+    @property
+    def concurrency(self) -> int | None:
+        return next((amount // UNIT for name, amount in self.limits.items() if "/" in name), None)
+
+
+class Member:
+    """A process in its pool."""
+
+    def __init__(self, capacity: Capacity, name: str | None = None) -> None:
+        """With a `name`, the supervisor has joined the pool for this process."""
+        self.capacity = capacity
+        self._pool = Pool(Path(capacity.directory))
+        if name is None:
+            name, descriptor = self._pool.join(capacity.offers)
+            weakref.finalize(self, os.close, descriptor)
+        self.name = name
+        self._numbers = itertools.count()
+        self._own: dict[str, Claim] = {}
+        self._changed = threading.Condition()
+        # Opened for writing too, so that it never reports an end.
+        self._fifo = os.open(self._pool.fifo(name), os.O_RDWR)
+        threading.Thread(
+            target=_listen, args=(self._fifo, weakref.ref(self)), name="arqonbus-pool", daemon=True
+        ).start()
+        weakref.finalize(self, os.write, self._fifo, b".").atexit = False
+
+    @contextmanager
+    def _claims(self, *, checks_members: bool = False) -> Iterator[list[Claim]]:
+        with self._changed:
+            with self._pool.claims(self.name, checks_members=checks_members) as claims:
+                yield claims
+            self._own = {claim.id: claim for claim in claims if claim.member == self.name}
+            self._changed.notify_all()
+
+    def refresh(self, *, checks_members: bool = False) -> None:
+        with self._claims(checks_members=checks_members):
+            pass
+
+    def claim(self, share: Share, short_seconds: float) -> str:
+        """Joins the line, and returns the claim's id."""
+        limits = {name: self.capacity.limits[name] for name in share.uses}
+        claim = Claim(f"{self.name}-{next(self._numbers)}", self.name, share.topic, share.uses, limits, short_seconds)
+        with self._claims() as claims:
+            claims.append(claim)
+        return claim.id
+
+    def wait(self, claim_id: str, timeout: float, *, or_next: bool = False) -> Claim:
+        """The claim, once it is granted or the time is up."""
+        with self._changed:
+            self._changed.wait_for(
+                lambda: self._own[claim_id].granted_at is not None or (or_next and self._own[claim_id].is_next), timeout
+            )
+            return self._own[claim_id]
+
+    def release(self, claim_id: str) -> None:
+        with self._claims() as claims:
+            claims[:] = [claim for claim in claims if claim.id != claim_id]
+
+    def set_awaited(self, claim_id: str, topic: str) -> list[str]:
+        """Records that a call waits for a job of `topic`. Returns what that job lacks, if only such calls hold it."""
+        with self._claims() as claims:
+            claims[:] = [replace(claim, awaits=topic) if claim.id == claim_id else claim for claim in claims]
+            stalled = [claim for claim in claims if claim.awaits]
+            waiting = [claim for claim in claims if claim.granted_at is None]
+            # A claim ahead in the line also blocks those behind it.
+            blocked = {name for claim in waiting if claim.shortages(stalled) for name in claim.uses}
+            return [name for claim in waiting if claim.topic == topic for name in claim.lacks if name in blocked]
+
+
+def _listen(fifo: int, member: weakref.ref[Member]) -> None:
+    while os.read(fifo, 4_096) and (alive := member()):
+        alive.refresh()
+        del alive
+    os.close(fifo)
+
+
+@dataclass(frozen=True)
+class Share:
+    """What one call of a task takes."""
+
+    member: Member
+    topic: str
+    uses: dict[str, int]
+
+
+def share_of(member: Member | None, topic: str, uses: Mapping[str, float]) -> Share | None:
+    """`None` if nothing limits the task. Raises `Invalid` if it can never fit."""
+    amounts = amounts_of(uses, "uses")
+    limits = {} if member is None else member.capacity.limits
+    if missing := {name: amount for name, amount in amounts.items() if amount > limits.get(name, 0)}:
+        offered = shown({name: limits.get(name, 0) for name in missing})
+        task = topic.removesuffix(".jobs")
+        message = f"{task} uses {shown(missing)}, but this worker offers {offered}; raise --offer, or choose tasks with --task"
+        raise Invalid(message, "INVALID", field="uses")
+    amounts |= {name: UNIT for name in limits if "/" in name}
+    return Share(member, topic, amounts) if member is not None and amounts else None
+
+
+def names_of(lacks: list[str]) -> str:
+    return ",".join(sorted({name.partition("/")[0] for name in lacks}))

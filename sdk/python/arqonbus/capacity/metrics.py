@@ -1,0 +1,48 @@
+"""The metrics of a worker's capacity, which its supervisor reads from the pool."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+from .claims import UNIT
+from .member import Capacity
+from .pool import Pool
+
+
+class PoolMetrics:
+    def __init__(self, pool: Pool, capacity: Capacity, members: Collection[str]) -> None:
+        """`members` has the worker's current processes."""
+        self._pool = pool
+        self._capacity = capacity
+        self._members = members
+
+    def not_ready(self) -> str:
+        return ""
+
+    def text(self) -> str:
+        """In the OpenMetrics format. The names of tasks and amounts need no escaping."""
+        with self._pool.claims(checks_members=True) as claims:
+            pass
+        limits = self._capacity.limits
+        held = [claim for claim in claims if claim.granted_at is not None]
+        own = [claim for claim in claims if claim.granted_at is None and claim.member in self._members]
+        offered = {_label(name): amount / UNIT for name, amount in limits.items()}
+        used = {_label(name): sum(claim.uses.get(name, 0) for claim in held) / UNIT for name in limits}
+        waiting = Counter(f'topic="{claim.topic}",{_label(name)}' for claim in own for name in claim.lacks)
+        return (
+            _gauge("offered", "What the worker offers", offered)
+            + _gauge("used", "What the calls of all workers of its pool use", used)
+            + _gauge("waiting", "Processes whose next job of the topic waits for the amount", waiting)
+            + "# EOF\n"
+        )
+
+
+def _label(amount: str) -> str:
+    return f'amount="{amount.partition("/")[0]}"'
+
+
+def _gauge(name: str, about: str, values: Mapping[str, float]) -> str:
+    name = f"arqon_worker_capacity_{name}"
+    samples = "".join(f"{name}{{{labels}}} {value}\n" for labels, value in values.items())
+    return f"# HELP {name} {about}\n# TYPE {name} gauge\n{samples}"

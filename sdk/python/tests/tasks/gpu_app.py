@@ -1,0 +1,73 @@
+"""Tasks on simulated devices, which fail when they are overbooked. The tests run it in worker processes."""
+
+import fcntl
+import os
+import time
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from arqonbus import App, current_job
+
+app = App(os.environ["APP"], version=os.environ.get("VERSION", "1"), namespace=True, replay_safe=True)
+HOME = Path(os.environ["DEVICES"])
+
+
+def try_lock(stack, name):
+    file = stack.enter_context((HOME / name).open("w"))
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+@contextmanager
+def booked(half_count):
+    """Locks halves of the call's devices."""
+    with ExitStack() as stack:
+        for device in current_job().devices:
+            halves = (try_lock(stack, f"{device}.{half}") for half in range(2))
+            assert all(any(halves) for _ in range(half_count)), "out of memory"
+        yield
+
+
+def compute(half_count, seconds):
+    with booked(half_count):
+        started = time.monotonic()
+        time.sleep(seconds)
+        return [started, time.monotonic(), *current_job().devices]
+
+
+@app.task(uses={"gpu": 1})
+def embed(seconds: float) -> list[float]:
+    return compute(2, seconds)
+
+
+@app.task(uses={"gpu": 1}, batch_size=3)
+def rank(seconds: list[float]) -> list[list[float]]:
+    return [compute(2, seconds[0])] * len(seconds)
+
+
+@app.task(uses={"gpu": 0.5})
+def tag(seconds: float) -> list[float]:
+    return compute(1, seconds)
+
+
+@app.task(uses={"gpu": 1})
+def hold(name: str) -> int:
+    """Runs until the file `name` is deleted."""
+    with booked(2):
+        (HOME / name).write_text(str(os.getpid()))
+        while (HOME / name).exists():
+            time.sleep(0.01)
+    return os.getpid()
+
+
+@app.task
+def plain(seconds: float) -> list[float]:
+    return compute(0, seconds)
+
+
+@app.task
+def parent() -> list[float]:
+    return plain.submit(0.0).result()
