@@ -1415,6 +1415,8 @@ pub struct JobsState {
     pub pins: ::prost::alloc::vec::Vec<PinState>,
     #[prost(uint32, tag = "31")]
     pub id_count_max: u32,
+    #[prost(uint64, tag = "32")]
+    pub ids_complete_from_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PinState {

@@ -508,6 +508,9 @@ class Worker:
     @property
     def has_demand(self) -> bool:
         """With a `turn_size`: whether the queue has a job. It is briefly false whenever that is checked again."""
+    @property
+    def is_demand_confirmed(self) -> bool:
+        """False if the worker only has to look, as after its start."""
     def wanted(self) -> Pending[bool | None]:
         """With a `turn_size`, waits for demand. `ready` then leases that many jobs at most, and does not wait for them."""
     def put_back(self) -> Pending[None]:

@@ -25,6 +25,11 @@ ORPHAN_GRACE = 0.25
 """Seconds between SIGTERM and SIGKILL once the worker has died. They end before the shortest lease can expire."""
 MESSAGE_SIZE = 64
 MARK_VARIABLE = "ARQONBUS_PROCESS_MARK"
+HAS_PROC = sys.platform == "linux" and os.environ.get("ARQON_TEST_PORTABLE") != "1"
+"""Without `/proc`, processes are listed by `ps`, and their marks are unknown."""
+
+held_by_reaper: list[int] = []
+"""Descriptors whose locks must last until the subprocesses of this process have ended."""
 
 
 class Status(NamedTuple):
@@ -35,6 +40,8 @@ class Status(NamedTuple):
 
 def _status(pid: int) -> Status | None:
     """`None` if the process has ended, even if it is still a zombie."""
+    if not HAS_PROC:
+        return _from_ps("-p", str(pid)).get(pid)
     with suppress(OSError, ValueError), open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
         # The name in parentheses may contain any character.
         state, *ids = file.read(512).rpartition(b") ")[2].split()[:4]
@@ -43,8 +50,29 @@ def _status(pid: int) -> Status | None:
 
 
 def _processes() -> dict[int, Status]:
-    names = os.listdir("/proc") if sys.platform == "linux" else []
-    return {pid: status for pid in map(int, filter(str.isdigit, names)) if (status := _status(pid))}
+    if not HAS_PROC:
+        return _from_ps("-A")
+    return {pid: status for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if (status := _status(pid))}
+
+
+def _from_ps(*selection: str) -> dict[int, Status]:
+    """This avoids `subprocess`, which would adopt `ps` for the running job."""
+    reader, writer = os.pipe()
+    with open(reader) as output:
+        try:
+            command = ["ps", *selection, "-o", "stat=", "-o", "pid=", "-o", "ppid=", "-o", "pgid="]
+            ps = os.posix_spawn("/bin/ps", command, {}, file_actions=[(os.POSIX_SPAWN_DUP2, writer, 1)])
+        finally:
+            os.close(writer)
+        rows = [line.split() for line in output]
+    with suppress(ChildProcessError):
+        os.waitpid(ps, 0)
+    found = {}
+    for state, pid, parent, group in rows:
+        with suppress(OSError):
+            if not state.startswith("Z"):
+                found[int(pid)] = Status(int(parent), int(group), os.getsid(int(pid)))
+    return found
 
 
 def terminal_mark() -> str:
@@ -64,7 +92,7 @@ def _marked(every: dict[int, Status], marks: set[str]) -> Iterator[int]:
     """The processes that have one of `marks`, and are still in its session."""
     sessions = {int(mark.partition("-")[0]) for mark in marks}
     entries = {f"{MARK_VARIABLE}={mark}".encode() for mark in marks}
-    for pid in (pid for pid, it in every.items() if it.session in sessions):
+    for pid in (pid for pid, it in every.items() if HAS_PROC and it.session in sessions):
         with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as file:
             if entries.intersection(file.read().split(b"\0")):
                 yield pid
@@ -120,14 +148,18 @@ class ProcessTree:
 
     def end(self, grace: float) -> None:
         """Sends SIGTERM, and SIGKILL after `grace` seconds. Returns when the processes have ended."""
+        _send(signal.SIGTERM, self.members())
+        wait_until(lambda: not self.members(), grace)
+        self.kill(KILL_SECONDS)
 
-        def kill() -> bool:
+    def kill(self, seconds: float) -> None:
+        """Sends SIGKILL, and waits at most `seconds` for the processes to end."""
+
+        def have_ended() -> bool:
             _send(signal.SIGKILL, members := self.members())
             return not members
 
-        _send(signal.SIGTERM, self.members())
-        wait_until(lambda: not self.members(), grace)
-        wait_until(kill, KILL_SECONDS)
+        wait_until(have_ended, seconds)
 
 
 class Reaper:
@@ -143,6 +175,7 @@ class Reaper:
                 stdin=reader,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
+                pass_fds=held_by_reaper,
                 start_new_session=True,
             )
         except OSError:

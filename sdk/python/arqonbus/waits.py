@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from . import job
+from ._effects import ORIGIN_ATTRIBUTE
+from .capacity.member import members
 from .connection import logger
 
 CHECK_SECONDS = 1.0
@@ -25,9 +27,9 @@ class Wait:
     is_long: bool = False
 
     def set_awaited(self, topic: str) -> list[str]:
-        claim = self.execution.claim
-        share = self.execution.run.share
-        return [] if claim is None or share is None else share.member.set_awaited(claim.id, topic)
+        """A call without a claim counts too, because one with a claim may be waiting for it."""
+        claim_id = self.execution.claim.id if self.execution.claim else ""
+        return [name for member in list(members) for name in member.set_awaited(claim_id, topic)]
 
 
 _waits: set[Wait] = set()
@@ -40,8 +42,9 @@ _logged_at: dict[tuple[str, str], float] = {}
 def for_job(topic: str) -> Iterator[None]:
     """Wraps a wait for a job of `topic`."""
     global _watched_process
-    executions = job.current.get()
-    if not executions or executions[0].run.process != os.getpid():
+    origin = getattr(threading.current_thread(), ORIGIN_ATTRIBUTE, None)
+    executions = job.current.get() or (origin.executions if origin else ())
+    if not executions or executions[0].has_returned or executions[0].run.process != os.getpid():
         yield
         return
     wait = Wait(executions[0], topic, time.monotonic())
@@ -93,8 +96,9 @@ def _report(wait: Wait, lacking: str) -> None:
     if time.monotonic() > _logged_at.get(key, -math.inf) + job.WARNING_INTERVAL:
         _logged_at[key] = time.monotonic()
         logger.error(
-            "%s waits for a job of %s, which cannot start here because waiting calls hold the %s. Unless another worker "
-            "runs it, this is a deadlock; return `task.call(...)` or `task.join(...)` instead of waiting for the result",
+            "%s waits for a job of %s, which cannot start here because waiting calls hold the %s (or a larger call has "
+            "reserved the rest). Unless another worker runs it, this is a deadlock; "
+            "return `task.call(...)` or `task.join(...)` instead of waiting for the result",
             wait.execution,
             wait.topic,
             lacking,

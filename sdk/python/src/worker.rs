@@ -229,6 +229,11 @@ impl Worker {
         Ok(self.shared()?.turns.as_ref().is_some_and(arqon_sdk::Turns::has_demand))
     }
 
+    #[getter]
+    fn is_demand_confirmed(&self) -> PyResult<bool> {
+        Ok(self.shared()?.turns.as_ref().is_some_and(arqon_sdk::Turns::is_demand_confirmed))
+    }
+
     fn wanted(&self) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
         Pending::ready(None, async move {

@@ -259,7 +259,15 @@ impl JoinWriter {
     ///
     /// # Errors
     /// A job or the follow-up was not stored, or [`Error::Invalid`] if the join's id was used before for other jobs.
-    pub async fn finish(mut self) -> Result<Join, Error> {
+    pub async fn finish(self) -> Result<Join, Error> {
+        Ok(self.finish_or_find().await?.0)
+    }
+
+    /// As [`Self::finish`], and also returns whether the join's id already existed. It then keeps its earlier payloads.
+    ///
+    /// # Errors
+    /// As [`Self::finish`].
+    pub async fn finish_or_find(mut self) -> Result<(Join, bool), Error> {
         self.failed.take().map_or(Ok(()), Err)?;
         while !self.in_flight.is_empty() {
             self.await_oldest().await?;
@@ -282,7 +290,7 @@ impl JoinWriter {
             );
             return Err(Error::invalid("join id", reason));
         }
-        Ok(Join { jobs: self.jobs, follow_up })
+        Ok((Join { jobs: self.jobs, follow_up }, receipt.is_duplicate()))
     }
 }
 

@@ -24,7 +24,14 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{job::Job, leases::QueueName, options::Replays, shared::Shared, slots::Slots, turns::Gate};
+use super::{
+    job::Job,
+    leases::QueueName,
+    options::Replays,
+    shared::Shared,
+    slots::Slots,
+    turns::{Demand, Gate},
+};
 use crate::{error::Error, limits, transport::lease_request};
 
 /// Long-poll timeout for an empty partition while other partitions have jobs.
@@ -171,7 +178,9 @@ impl Poller {
             let slots_needed = self.slots_needed(now);
             let has_demand = !is_isolating && due.is_some_and(|due| due <= now);
             let may_poll = if let Some(gate) = &mut self.gate {
-                self.polls.is_empty() && gate.update(has_demand, self.slots.free().available_permits() > 0)
+                let is_confirmed = self.idle.iter().any(|state| state.is_ready || !state.can_watch);
+                let demand = Demand { exists: has_demand, is_confirmed };
+                self.polls.is_empty() && gate.update(demand, self.slots.free().available_permits() > 0)
             } else {
                 self.shared.next_jobs.set_waiting(self.partition_count, self.idle.iter().map(|state| state.partition));
                 has_demand

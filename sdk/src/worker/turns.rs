@@ -5,6 +5,14 @@
 
 use tokio::sync::{mpsc, oneshot, watch};
 
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct Demand {
+    /// A partition is due for a poll.
+    pub exists: bool,
+    /// When one last was, a watch had reported a job. Otherwise the poll was only a first one, or followed an error.
+    pub is_confirmed: bool,
+}
+
 struct Turn {
     /// The jobs that it may still lease.
     job_count: usize,
@@ -17,20 +25,20 @@ struct Turn {
 #[derive(Clone)]
 pub struct Turns {
     size: usize,
-    demand: watch::Receiver<bool>,
+    demand: watch::Receiver<Demand>,
     requests: mpsc::UnboundedSender<Turn>,
 }
 
 /// The poller's end.
 pub(super) struct Gate {
-    demand: watch::Sender<bool>,
+    demand: watch::Sender<Demand>,
     requests: mpsc::UnboundedReceiver<Turn>,
     turn: Option<Turn>,
 }
 
 /// Each turn leases up to `size` jobs.
 pub(super) fn channel(size: usize) -> (Turns, Gate) {
-    let (demand_sender, demand) = watch::channel(false);
+    let (demand_sender, demand) = watch::channel(Demand::default());
     let (sender, requests) = mpsc::unbounded_channel();
     (Turns { size, demand, requests: sender }, Gate { demand: demand_sender, requests, turn: None })
 }
@@ -45,12 +53,18 @@ impl Turns {
     /// Whether a turn would probably get a job. It is false for a moment while the poller checks that again.
     #[must_use]
     pub fn has_demand(&self) -> bool {
-        *self.demand.borrow()
+        self.demand.borrow().exists
+    }
+
+    /// Whether the last demand was for a job that is known to exist.
+    #[must_use]
+    pub fn is_demand_confirmed(&self) -> bool {
+        self.demand.borrow().is_confirmed
     }
 
     /// Waits for demand, or until the poller has stopped.
     pub(super) async fn demand(&mut self) -> bool {
-        self.demand.wait_for(|has_demand| *has_demand).await.is_ok()
+        self.demand.wait_for(|demand| demand.exists).await.is_ok()
     }
 
     /// Returns when the turn's jobs have been delivered.
@@ -63,9 +77,12 @@ impl Turns {
 
 impl Gate {
     /// Call it while no request is in flight. Ends a turn that is over, and returns whether one is still open.
-    pub(super) fn update(&mut self, has_demand: bool, has_slot: bool) -> bool {
-        self.demand.send_if_modified(|known| std::mem::replace(known, has_demand) != has_demand);
-        self.turn.take_if(|turn| !has_demand || !has_slot || turn.job_count == 0 || turn.running.is_closed());
+    pub(super) fn update(&mut self, demand: Demand, has_slot: bool) -> bool {
+        self.demand.send_if_modified(|known| {
+            let is_confirmed = if demand.exists { demand.is_confirmed } else { known.is_confirmed };
+            std::mem::replace(known, Demand { is_confirmed, ..demand }).exists != demand.exists
+        });
+        self.turn.take_if(|turn| !demand.exists || !has_slot || turn.job_count == 0 || turn.running.is_closed());
         self.turn.is_some()
     }
 

@@ -109,8 +109,8 @@ impl Jobs {
         let mut known = Vec::new();
         for (index, job) in jobs {
             let offset = base_offset + index;
-            if job.id_count_max > 0 && job.origin.is_none() {
-                self.ids.count_max = job.id_count_max;
+            if job.id_count_max > 0 && job.id_count_max != self.ids.count_max && job.origin.is_none() {
+                self.ids.set_limit(job.id_count_max);
             }
             if let Some(first) = self.record_one(offset, time_ms, job) {
                 known.push(wire::KnownJob { offset, first: self.latest_run(first) });
@@ -435,6 +435,7 @@ impl Jobs {
             moved_to,
             ids: ids.freeze(),
             id_count_max: self.ids.count_max,
+            ids_complete_from_ms: self.ids.complete_from_ms,
             withdrawn: self.withdrawn.values().cloned().collect(),
             paused: self.paused.iter().cloned().collect(),
             cancelled: to_bytes(&self.cancelled),
@@ -479,6 +480,7 @@ impl Jobs {
             jobs.ids.register(*id, offset, time_ms);
         }
         jobs.ids.count_max = state.id_count_max;
+        jobs.ids.complete_from_ms = state.ids_complete_from_ms;
         jobs.paused = state.paused.into_iter().collect();
         jobs.cancelled = to_offsets(&state.cancelled, "offsets of jobs")?;
         jobs.lanes = Lanes::decode(state.lanes)?;

@@ -53,9 +53,12 @@ pub(super) async fn submit(
         while let Some(payload) = input.next().await? {
             writer.add(NewEvent { payload, ..template.clone() }).await?;
         }
-        Ok(writer.finish().await?)
+        Ok(writer.finish_or_find().await?)
     };
-    let join = submitted.await.map_err(incomplete)?;
+    let (join, existed) = submitted.await.map_err(incomplete)?;
+    if existed {
+        eprintln!("arqon: a join already has this id, and keeps its payloads and results; no new job was queued");
+    }
     Ok((join.follow_up, join.jobs.len()))
 }
 

@@ -16,6 +16,8 @@ GPU = "gpu"
 DEVICE_COUNT_MAX = 1_024
 CONCURRENCY = "concurrency"
 """A worker's slots are the amount `concurrency/WORKER`."""
+FROZEN_SECONDS = 2.0
+"""A process that has not looked at its waiting claim for this long is passed over."""
 
 
 def amounts_of(given: Mapping[str, float], option: str) -> dict[str, int]:
@@ -26,11 +28,10 @@ def amounts_of(given: Mapping[str, float], option: str) -> dict[str, int]:
         if not (isinstance(name, str) and re.fullmatch(r"[a-z][a-z0-9_]{0,39}", name)) or name == CONCURRENCY:
             problem = f"{name!r} is no name for an amount; use up to 40 of a-z, 0-9 and _, other than {CONCURRENCY}"
         elif isinstance(amount, bool) or not (isinstance(amount, int | float) and 1 / UNIT <= amount < 1e15):
-            problem = f"{name} is {amount!r}, it must be a positive number"
+            problem = f"{name} is {amount!r}, it must be a number from 0.000001"
         elif name == GPU and (amount > DEVICE_COUNT_MAX or (amount % 1 and (amount > 1 or option != "uses"))):
-            problem = (
-                f"{name} is {amount!r}; it counts up to {DEVICE_COUNT_MAX} devices, and a call may use a part of one"
-            )
+            part = ", or for a call a part of one" if option == "uses" else ""
+            problem = f"{name} is {amount!r}; it must be a whole number of devices up to {DEVICE_COUNT_MAX}{part}"
         else:
             continue
         raise Invalid(f"{option}: {problem}", "INVALID", field=option)
@@ -54,6 +55,10 @@ class Claim:
     """What is offered of each of `uses`."""
     short_seconds: float
     """If the task's calls are short: how long one is expected to take at most. Otherwise 0."""
+    is_tentative: bool = False
+    """Its queue may be empty, so it reserves nothing."""
+    seen_at: float = math.inf
+    """When its process last looked at it. Infinite once that has seen it granted."""
     granted_at: float | None = None
     devices: list[int] = field(default_factory=list)
     lacks: list[str] = field(default_factory=list)
@@ -86,6 +91,10 @@ class Claim:
 
 def assign(claims: Sequence[Claim], now: float) -> None:
     """Grants what fits. A claim that waits reserves what it needs, so that later and smaller ones cannot starve it."""
+    for claim in claims:
+        if claim.seen_at + FROZEN_SECONDS < now:
+            claim.granted_at, claim.is_next = None, False
+    claims = [claim for claim in claims if claim.seen_at + FROZEN_SECONDS >= now]
     held = [claim for claim in claims if claim.granted_at is not None]
     reserved: set[str] = set()
     kept_slots: set[str] = set()
@@ -96,6 +105,8 @@ def assign(claims: Sequence[Claim], now: float) -> None:
             claim.granted_at = now
             claim.devices = claim.free_devices(held) if GPU in claim.uses else []
             held.append(claim)
+            continue
+        if claim.is_tentative:
             continue
         lasting = [other for other in held if other.granted_at is None or other.granted_at + other.short_seconds <= now]
         claim.is_next = is_first and not claim.shortages(lasting)

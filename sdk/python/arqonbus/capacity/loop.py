@@ -7,6 +7,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 
 from .. import _core
 from ..batch import WorkerLoop
@@ -14,6 +15,7 @@ from ..connection import logger
 from ..errors import BusError
 from ..job import WARNING_INTERVAL, Execution
 from ..running import Routes, Run
+from . import offloaded
 from .claims import Claim
 from .member import Share, names_of
 
@@ -40,6 +42,7 @@ class SharingLoop(WorkerLoop):
         """The longest recent call. It decays with each shorter one."""
         self._logged_at = -math.inf
         self._was_full = False
+        offloaded.install()
 
     async def _step(self) -> bool:
         self._routes.default.result_publisher.flush()
@@ -49,7 +52,9 @@ class SharingLoop(WorkerLoop):
                 if not self._worker.wanted().wait():
                     return False
                 self._linger()
-                claim_id = self._member.claim(self._share, SHORT_SECONDS if self._seconds < SHORT_SECONDS else 0.0)
+                short_seconds = SHORT_SECONDS if self._seconds < SHORT_SECONDS else 0.0
+                is_tentative = not self._worker.is_demand_confirmed
+                claim_id = self._member.claim(self._share, short_seconds, is_tentative=is_tentative)
                 jobs = self._lease_in_turn(claim_id)
             if jobs:
                 started = time.monotonic()
@@ -57,7 +62,7 @@ class SharingLoop(WorkerLoop):
                 self._seconds = max(time.monotonic() - started, 0.0 if self._seconds == math.inf else self._seconds / 2)
         finally:
             if claim_id is not None:
-                self._member.release(claim_id)
+                offloaded.after_abandoned_work(claim_id, partial(self._member.release, claim_id))
         return True
 
     def _linger(self) -> None:
@@ -95,9 +100,11 @@ class SharingLoop(WorkerLoop):
                     return True
                 # What is left of an earlier turn, such as jobs that could not join its batch.
                 self._worker.put_back().wait()
-                self._member.refresh(checks_members=True)
+                is_tentative = not self._worker.is_demand_confirmed
+                self._member.renew(claim_id, is_tentative=is_tentative)
                 absent_count = 0 if self._worker.has_demand else absent_count + 1
-                self._report(names_of(claim.lacks), started)
+                if not is_tentative:
+                    self._report(names_of(claim.lacks), started)
             return False
         finally:
             self._run.set_waits_for("")
@@ -112,4 +119,7 @@ class SharingLoop(WorkerLoop):
     async def _call(self, executions: Sequence[Execution]) -> list[object] | BaseException:
         for execution in executions:
             execution.claim = _granted.get()
-        return await super()._call(executions)
+        returned = await super()._call(executions)
+        if not isinstance(returned, list):
+            offloaded.abandon(_granted.get().id)
+        return returned

@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Self
 from uuid import uuid4
 
-from ..errors import Invalid
+from .._platform import require_unix
+from ..errors import Invalid, Unavailable
 from .claims import CONCURRENCY, UNIT, Claim, amounts_of, shown
 from .pool import Pool, directory_of
 
@@ -31,6 +32,7 @@ class Capacity:
     @contextmanager
     def open(cls, concurrency: int | None, offers: Mapping[str, float], pool: str | None) -> Iterator[Self]:
         """Without a `pool`, the worker has one of its own."""
+        require_unix("a worker that shares capacity")
         limits = amounts_of(offers, "offers")
         if pool is not None and not limits:
             raise Invalid("pool: workers share what they offer, and this one offers nothing", "INVALID", field="pool")
@@ -64,6 +66,7 @@ class Member:
             name, descriptor = self._pool.join(capacity.offers)
             weakref.finalize(self, os.close, descriptor)
         self.name = name
+        members.add(self)
         self._numbers = itertools.count()
         self._own: dict[str, Claim] = {}
         self._changed = threading.Condition()
@@ -82,14 +85,23 @@ class Member:
             self._own = {claim.id: claim for claim in claims if claim.member == self.name}
             self._changed.notify_all()
 
-    def refresh(self, *, checks_members: bool = False) -> None:
-        with self._claims(checks_members=checks_members):
+    def refresh(self) -> None:
+        with self._claims():
             pass
 
-    def claim(self, share: Share, short_seconds: float) -> str:
+    def renew(self, claim_id: str, *, is_tentative: bool) -> None:
+        """Keeps a waiting claim in the line, and removes those of dead processes."""
+        with self._claims(checks_members=True) as claims:
+            if not self._pool.fifo(self.name).exists():
+                problem = f"the pool {self._pool.directory} was deleted while in use; its devices may be overbooked"
+                raise Unavailable(problem, "UNAVAILABLE", retryable=True)
+            claims[:] = [replace(it, is_tentative=is_tentative) if it.id == claim_id else it for it in claims]
+
+    def claim(self, share: Share, short_seconds: float, *, is_tentative: bool) -> str:
         """Joins the line, and returns the claim's id."""
         limits = {name: self.capacity.limits[name] for name in share.uses}
-        claim = Claim(f"{self.name}-{next(self._numbers)}", self.name, share.topic, share.uses, limits, short_seconds)
+        claim_id = f"{self.name}-{next(self._numbers)}"
+        claim = Claim(claim_id, self.name, share.topic, share.uses, limits, short_seconds, is_tentative, seen_at=0.0)
         with self._claims() as claims:
             claims.append(claim)
         return claim.id
@@ -111,10 +123,14 @@ class Member:
         with self._claims() as claims:
             claims[:] = [replace(claim, awaits=topic) if claim.id == claim_id else claim for claim in claims]
             stalled = [claim for claim in claims if claim.awaits]
-            waiting = [claim for claim in claims if claim.granted_at is None]
+            waiting = [claim for claim in claims if claim.granted_at is None and not claim.is_tentative]
             # A claim ahead in the line also blocks those behind it.
             blocked = {name for claim in waiting if claim.shortages(stalled) for name in claim.uses}
             return [name for claim in waiting if claim.topic == topic for name in claim.lacks if name in blocked]
+
+
+members: weakref.WeakSet[Member] = weakref.WeakSet()
+"""Those of this process."""
 
 
 def _listen(fifo: int, member: weakref.ref[Member]) -> None:

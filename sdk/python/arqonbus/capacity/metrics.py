@@ -26,7 +26,7 @@ class PoolMetrics:
             pass
         limits = self._capacity.limits
         held = [claim for claim in claims if claim.granted_at is not None]
-        own = [claim for claim in claims if claim.granted_at is None and claim.member in self._members]
+        own = [it for it in claims if it.granted_at is None and not it.is_tentative and it.member in self._members]
         offered = {_label(name): amount / UNIT for name, amount in limits.items()}
         used = {_label(name): sum(claim.uses.get(name, 0) for claim in held) / UNIT for name in limits}
         waiting = Counter(f'topic="{claim.topic}",{_label(name)}' for claim in own for name in claim.lacks)

@@ -6,11 +6,12 @@ locked file `NAME.member` that lists its offers, and a FIFO `NAME.wake`.
 
 from __future__ import annotations
 
-import fcntl
 import json
+import math
 import os
 import re
 import stat
+import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -20,6 +21,9 @@ from uuid import uuid4
 
 from ..errors import Invalid
 from .claims import Claim, assign, shown
+
+if sys.platform != "win32":
+    import fcntl
 
 
 def directory_of(pool: str) -> Path:
@@ -71,7 +75,13 @@ class Pool:
                     members = self._members()
                     claims = [claim for claim in claims if claim.member in members]
                 yield claims
-                assign(claims, time.monotonic())
+                now = time.monotonic()
+                unseen = [it for it in claims if it.member == own_member and it.seen_at != math.inf]
+                for claim in unseen:
+                    claim.seen_at = now
+                assign(claims, now)
+                for claim in unseen:
+                    claim.seen_at = now if claim.granted_at is None else math.inf
                 if (changed := json.dumps([vars(claim) for claim in claims]).encode()) != text:
                     os.pwrite(copies[1 - index], changed + b"\n", 0)
                     os.pwrite(lock, b"%d" % (1 - index), 0)

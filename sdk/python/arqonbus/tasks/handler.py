@@ -150,7 +150,7 @@ def _end(job: JobMessage, problem: BusError) -> object:
     member = problem.__cause__
     has_traceback = cast(Execution, job._execution).subscription.options.get("tracebacks", True)
     traceback = member.traceback if isinstance(member, JobFailed) and has_traceback else None
-    headers = {TRACEBACK_HEADER: traceback} if traceback else None
+    headers = {TRACEBACK_HEADER: traceback} if traceback else {}
     return new_event({"job_id": job.job_id, "error": str(problem)}, headers=headers, outcome="failed")
 
 

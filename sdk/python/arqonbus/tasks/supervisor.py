@@ -14,9 +14,12 @@ from pathlib import Path
 
 from ..capacity.member import Capacity, Member
 from ..capacity.pool import Pool
-from ..process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, terminal_mark
+from ..process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, held_by_reaper, terminal_mark
 from .serving import DRAINED, POLL_SECONDS, READY, RETIRING, STOP
 
+# From sysexits.h. The `os` module of Windows lacks them.
+EX_TEMPFAIL = 75
+EX_CONFIG = 78
 SOCKET_VARIABLE = "ARQONBUS_SUPERVISOR_FD"
 MEMBER_VARIABLE = "ARQONBUS_POOL_MEMBER"
 RESTART_DELAY = 1.0
@@ -48,6 +51,7 @@ def inherited_member() -> Member | None:
         return None
     capacity, name, descriptor = json.loads(text)
     os.set_inheritable(descriptor, False)
+    held_by_reaper.append(descriptor)
     return Member(Capacity(**capacity), name)
 
 
@@ -120,8 +124,8 @@ def supervise(process_count: int, drain: float, members: Members | None = None) 
             if signals or (code is None and RETIRING not in child.messages):
                 continue
             # A process that fails at its start would do so again, unless it was killed or the bus is down.
-            is_transient = has_run and code is not None and (code < 0 or code == os.EX_TEMPFAIL)
-            if code == os.EX_CONFIG or (READY not in child.messages and not is_transient):
+            is_transient = has_run and code is not None and (code < 0 or code == EX_TEMPFAIL)
+            if code == EX_CONFIG or (READY not in child.messages and not is_transient):
                 has_failed = True
             elif time.monotonic() > child.started + RESTART_DELAY:
                 if code is not None:

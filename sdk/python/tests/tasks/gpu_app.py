@@ -1,8 +1,11 @@
 """Tasks on simulated devices, which fail when they are overbooked. The tests run it in worker processes."""
 
+import asyncio
 import fcntl
 import os
+import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -71,3 +74,31 @@ def plain(seconds: float) -> list[float]:
 @app.task
 def parent() -> list[float]:
     return plain.submit(0.0).result()
+
+
+@app.task(uses={"gpu": 2}, needs=["large"])
+def train(seconds: float) -> list[float]:
+    return compute(2, seconds)
+
+
+@app.task(uses={"gpu": 1}, timeout=0.5, retries=0)
+async def offload(name: str) -> int:
+    return await asyncio.to_thread(hold, name)
+
+
+@app.task(uses={"gpu": 1})
+def delegate(name: str) -> None:
+    """Its subprocess has the device, and ignores SIGTERM."""
+    script = f"trap '' TERM; echo {os.getpid()} >{name}; sleep 600"
+    subprocess.run(["flock", f"{current_job().devices[0]}.0", "sh", "-c", script], cwd=HOME, check=False)
+
+
+@app.task(uses={"gpu": 1})
+def grandparent() -> list[float]:
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(lambda: relay.submit().result()).result()
+
+
+@app.task
+def relay() -> list[float]:
+    return embed.submit(0.0).result()

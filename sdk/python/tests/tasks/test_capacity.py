@@ -1,5 +1,6 @@
 """Workers share simulated devices and slots."""
 
+import fcntl
 import json
 import os
 import random
@@ -18,6 +19,7 @@ import pytest
 
 from arqonbus import App, Invalid
 from arqonbus.capacity.claims import UNIT, Claim, assign
+from arqonbus.process_tree import _processes
 
 from .releasing import TIMEOUT, Deployment, wait_until
 
@@ -50,9 +52,10 @@ class Lab:
         worker = self.spawn(*flags, version=version)
         wait_until(lambda: " running " in self.logs[-1].read_text() or worker.poll() is not None)
         assert worker.poll() is None, self.logs[-1].read_text()
+        return worker
 
-    def occupy(self, name):
-        job = self.hold.submit(name)
+    def occupy(self, name, task="hold"):
+        job = getattr(self, task).submit(name)
         wait_until(lambda: (self.home / name).exists() and (self.home / name).read_text())
         return job
 
@@ -77,7 +80,7 @@ def test_concurrency_limits_all_tasks_and_processes(lab):
 
 
 def test_two_versions_share_the_devices_of_a_pool(lab):
-    flags = "--offer=gpu=2", f"--pool={lab.home}/pool", "--replays=also"
+    flags = "--offer=gpu=2", f"--pool={lab.home}/pool", "--replays=also", "--label=large"
     lab.start(*flags, "--processes=2")
     lab.local.run("app", "release", f"{lab.app.name}@1", "--wait=0s")
     lab.start(*flags, version="2")
@@ -124,6 +127,53 @@ def test_a_cancelled_call_keeps_its_device_until_it_ends_and_a_crash_frees_it(la
     wait_until(lambda: "wait for gpu" in lab.logs[1].read_text())
     os.kill(int((lab.home / "first").read_text()), signal.SIGKILL)
     waiting.result(TIMEOUT)
+
+
+def test_a_device_stays_booked_for_what_a_call_has_left_running(lab):
+    flags = "--offer=gpu=1", f"--pool={lab.home}/pool"
+    lab.start(*flags, "--task=offload", "--task=delegate")
+    lab.start(*flags, "--task=embed")
+    timed_out = lab.occupy("thread", "offload")
+    waiting = lab.embed.submit(0.0)
+    wait_until(lambda: timed_out.status().state == "done" and "wait for gpu" in lab.logs[1].read_text())
+    (lab.home / "thread").unlink()
+    waiting.result(TIMEOUT)
+
+    lab.occupy("process", "delegate").cancel()
+    waiting = lab.embed.submit(0.0)
+    os.kill(int((lab.home / "process").read_text()), signal.SIGKILL)
+    waiting.result(TIMEOUT)
+
+
+def test_an_empty_queue_and_a_frozen_worker_reserve_nothing(lab):
+    flags = "--offer=gpu=2", f"--pool={lab.home}/pool"
+    lab.start(*flags, "--task=hold", "--task=embed")
+    lab.occupy("first")
+    supervisor = lab.start(*flags, "--task=train", "--label=large")
+    run([lab.embed], 3)
+
+    large = lab.train.submit(0.0)
+    wait_until(lambda: "wait for gpu" in lab.logs[1].read_text())
+    frozen = [pid for pid, status in _processes().items() if status.parent == supervisor.pid]
+    with open(lab.home / "pool/lock") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for pid in frozen:
+            os.kill(pid, signal.SIGSTOP)
+            wait_until(lambda pid=pid: all(") T " in it.read_text() for it in Path(f"/proc/{pid}").glob("task/*/stat")))
+    try:
+        run([lab.embed], 3)
+        (lab.home / "first").unlink()
+        run([lab.embed], 3)
+    finally:
+        for pid in frozen:
+            os.kill(pid, signal.SIGCONT)
+    large.result(TIMEOUT)
+
+
+def test_an_indirect_wait_for_a_device_is_reported(lab):
+    lab.start("--offer=gpu=1", "--task=grandparent", "--task=relay", "--task=embed")
+    lab.grandparent.submit()
+    wait_until(lambda: "waiting calls hold the gpu" in lab.logs[0].read_text())
 
 
 def test_a_worker_that_cannot_work_says_why_at_its_start(lab):

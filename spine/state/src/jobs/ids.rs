@@ -12,6 +12,8 @@ pub(super) struct Ids {
     pub in_order: VecDeque<(u64, [u8; 16])>,
     /// 0 for the default.
     pub count_max: u32,
+    /// Ids from before this time may have been forgotten under a lower limit.
+    pub complete_from_ms: u64,
 }
 
 impl Ids {
@@ -29,6 +31,16 @@ impl Ids {
     pub(super) fn renew(&mut self, offset: u64, time_ms: u64) {
         let recent = self.in_order.iter_mut().rev().take_while(|(_, id)| self.first.get(id) >= Some(&offset));
         recent.for_each(|(created_ms, _)| *created_ms = time_ms.max(*created_ms));
+    }
+
+    pub(super) fn set_limit(&mut self, count_max: u32) {
+        self.complete_from_ms = self.known_from_ms();
+        self.count_max = count_max;
+    }
+
+    fn known_from_ms(&self) -> u64 {
+        let oldest = self.in_order.front().filter(|_| self.in_order.len() >= self.limit());
+        oldest.map_or(0, |(created_ms, _)| *created_ms).max(self.complete_from_ms)
     }
 
     fn limit(&self) -> usize {
@@ -53,8 +65,8 @@ impl Ids {
 
     /// How far back all ids are known.
     pub(super) fn window_ms(&self, time_ms: u64) -> u64 {
-        let oldest = self.in_order.front().filter(|_| self.in_order.len() >= self.limit());
-        oldest.map_or(u64::MAX, |(created_ms, _)| time_ms.saturating_sub(*created_ms)).min(limits::JOB_ID_EXPIRY_MS)
+        let from_ms = Some(self.known_from_ms()).filter(|from_ms| *from_ms > 0);
+        from_ms.map_or(u64::MAX, |from_ms| time_ms.saturating_sub(from_ms)).min(limits::JOB_ID_EXPIRY_MS)
     }
 }
 
@@ -67,13 +79,15 @@ mod tests {
         let limit = limits::JOB_ID_COUNT_MAX as u64;
         let mut ids = Ids { count_max: limit as u32 + 1, ..Ids::default() };
         let mut add = |number: u64| {
-            let known = ids.register(u128::from(number).to_le_bytes(), number, number);
-            (known, ids.expire(number), ids.window_ms(number))
+            let known = ids.register(u128::from(number).to_le_bytes(), number, number + 1);
+            (known, ids.expire(number + 1), ids.window_ms(number + 1))
         };
         assert!((0..limit).all(|number| add(number) == (None, false, limits::JOB_ID_EXPIRY_MS)));
         assert_eq!(add(limit), (None, false, limit));
         assert_eq!(add(0).0, Some(0));
         assert_eq!(add(limit + 1), (None, true, limit));
         assert_eq!(add(0).0, None);
+        ids.set_limit(2 * limit as u32);
+        assert!(ids.window_ms(limit + 2) <= limit, "a higher limit brings no id back");
     }
 }
