@@ -56,8 +56,8 @@ use self::overseer::OverseerCommand;
 use self::queue::QueueCommand;
 use self::replay::ReplayCommand;
 use self::topic::TopicCommand;
-use crate::local_cluster::die_with_parent;
 use crate::logging::LogArgs;
+use crate::platform::die_with_parent;
 use crate::{Failure, logging, output, version};
 
 /// ArqonBus: a replicated event log with job queues. Jobs run at least once, and exactly one result is stored.

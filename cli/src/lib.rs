@@ -32,6 +32,7 @@ mod logging;
 mod object_stores;
 mod otlp;
 mod output;
+mod platform;
 mod policy_engine;
 mod progress;
 mod providers;

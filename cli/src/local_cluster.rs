@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use self::ports::{Ports, Reservation};
-pub use self::process::{Process, die_with_parent, own_program};
+pub use self::process::{Process, own_program};
 use crate::Failure;
 use crate::files::{file_failed, write_secret};
 use crate::time::unix_seconds;

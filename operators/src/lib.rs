@@ -19,10 +19,12 @@ mod framework;
 mod grpc;
 mod http;
 mod json;
+#[doc(hidden)]
+pub mod platform;
 mod shim;
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 mod signals;
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 mod subprocess;
 
 pub use admin::{Admin, AdminKeys};
@@ -43,11 +45,11 @@ pub use shim::{
     rig_keys::RigKeys,
     statuses::{FinalStatus, retry_after},
 };
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 pub use signals::ExitSignals;
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 pub use subprocess::Subprocess;
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 #[doc(hidden)]
 pub use subprocess::{process_group, reaper};
 

@@ -1,12 +1,13 @@
 //! The signals that end an operator in order, so that its pulse is ended and reported.
 
-use std::{fs, future::poll_fn, io, task::Poll};
+use std::{future::poll_fn, io, task::Poll};
 
 use libc::{
-    SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGPWR, SIGQUIT, SIGRTMAX, SIGRTMIN, SIGSTKFLT, SIGTERM, SIGUSR1,
-    SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
+    SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGPROF, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
 };
 use tokio::signal::unix::{Signal, signal};
+
+use crate::platform::{extra_exit_signals, is_ignored};
 
 /// Catches every signal that would terminate the process. A gateway should shut down on each, so that
 /// its silence hook runs.
@@ -22,17 +23,11 @@ impl ExitSignals {
     /// # Errors
     /// The runtime cannot listen for signals.
     pub fn listen() -> io::Result<Self> {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ignored =
-            status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-        let named = [
-            SIGHUP, SIGQUIT, SIGABRT, SIGUSR1, SIGUSR2, SIGALRM, SIGSTKFLT, SIGXCPU, SIGXFSZ, SIGVTALRM, SIGPROF,
-            SIGIO, SIGPWR,
-        ];
+        let named = [SIGHUP, SIGQUIT, SIGABRT, SIGUSR1, SIGUSR2, SIGALRM, SIGXCPU, SIGXFSZ, SIGVTALRM, SIGPROF];
         let mut signals = named
             .into_iter()
-            .chain(SIGRTMIN()..=SIGRTMAX())
-            .filter(|number| (ignored.unwrap_or(0) >> (number - 1)) & 1 == 0)
+            .chain(extra_exit_signals())
+            .filter(|number| !is_ignored(*number))
             // An emulator may reserve some of them.
             .filter_map(|number| signal(number.into()).ok())
             .collect::<Vec<_>>();

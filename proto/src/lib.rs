@@ -27,6 +27,8 @@ mod ids;
 mod jobs;
 pub mod limits;
 pub mod planted;
+#[doc(hidden)]
+pub mod platform;
 #[cfg(feature = "server")]
 pub mod quantity;
 mod releases;

@@ -10,7 +10,8 @@ const OTHER_FILE_COUNT: u64 = 200;
 pub(crate) fn raise_file_limit(connections: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
-        let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+        // macOS has no hard limit, but may refuse a soft one above its OPEN_MAX.
+        let raised = Rlimit { current: limit.maximum.or(limit.current.max(Some(10_240))), maximum: limit.maximum };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {
             tracing::warn!("cannot raise the open-file limit from {:?}: {error}", limit.current);
         }

@@ -10,8 +10,10 @@ pub(crate) mod faulty;
 pub(crate) mod limits;
 pub(crate) mod memory;
 pub(crate) mod mount;
+mod platform;
 pub(crate) mod real;
 mod reclaim;
+#[cfg(target_os = "linux")]
 pub(crate) mod ring;
 
 use std::io;
@@ -23,6 +25,8 @@ use arqon_proto::planted;
 use bytes::Bytes;
 use rustix::io::Errno;
 
+#[cfg(not(target_os = "linux"))]
+pub(crate) use self::platform::ring;
 pub use crate::layout::BLOCK_SIZE;
 
 /// Sizes of the file system of a data directory, in bytes.

@@ -77,6 +77,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn rings() -> io::Result<Vec<Ring>> {
+    if !arqon_proto::platform::is_linux() {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "it needs Linux"));
+    }
     (0..ROUND_COUNT).map(|_| Ring::new(ROUND_LOG_COUNT_MAX as u32)).collect()
 }
 

@@ -94,7 +94,7 @@ pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
         return args.report_valid();
     }
     tracing::info!(version = version::text(), config = config.redacted(), "starting the node");
-    if let Some(warning) = version::DEVELOPMENT_WARNING {
+    for warning in version::DEVELOPMENT_WARNING.into_iter().chain(crate::platform::production_warning()) {
         tracing::warn!("{warning}");
     }
     #[cfg(target_env = "gnu")]

@@ -29,18 +29,6 @@ const LOG_TAIL_SIZE: u64 = 4 << 10;
 /// flushing take long, and killing the child would skip both.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes the kernel kill this process when its parent dies.
-///
-/// # Errors
-/// `parent` is no longer the parent process, or the system call fails.
-pub fn die_with_parent(parent: u32) -> Result<(), Failure> {
-    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-        .map_err(|error| Failure::failed(format!("cannot set the parent-death signal: {error}")))?;
-    // The parent may have died before the line above.
-    let now = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs());
-    if now == Some(parent) { Ok(()) } else { Err(Failure::failed(format!("the parent process {parent} has exited"))) }
-}
-
 /// One child. Dropping it kills it.
 #[derive(Debug)]
 pub struct Process {

@@ -9,13 +9,7 @@ use arqon_sdk::{
 };
 
 use super::metrics::Metrics;
-
-/// The name of this machine; empty if it is unknown.
-fn host_name() -> String {
-    let from_environment = || ["HOSTNAME", "COMPUTERNAME"].into_iter().find_map(|name| std::env::var(name).ok());
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(from_environment);
-    name.unwrap_or_default().trim().to_owned()
-}
+use crate::platform::host_name;
 
 /// Registers this process as an instance of an operator, and adds it to `heartbeat`.
 pub(crate) async fn register(

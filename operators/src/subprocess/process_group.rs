@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use arqon_proto::platform::is_linux;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
@@ -25,7 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A session is the surest way to find a command's processes. But it would take the worker's terminal from them, which
 /// `sudo` needs for its cached password.
 static USES_SESSIONS: LazyLock<bool> = LazyLock::new(|| {
-    File::open("/dev/tty").is_err()
+    is_linux()
+        && File::open("/dev/tty").is_err()
         && env::var_os("PATH").is_some_and(|path| env::split_paths(&path).any(|folder| folder.join("setsid").is_file()))
 });
 
@@ -103,8 +105,8 @@ impl Drop for ProcessGroup {
 /// Of the groups of the command `id`, those with a process that is not a zombie. A zombie stays in its group until it is
 /// reaped, which may be never if a container's first process is not an init.
 fn running_groups(id: Pid) -> HashSet<Pid> {
-    let Ok(processes) = fs::read_dir("/proc") else {
-        return test_kill_process_group(id).map(|()| id).into_iter().collect();
+    let Some(Ok(processes)) = is_linux().then(|| fs::read_dir("/proc")) else {
+        return crate::platform::descendant_groups(id);
     };
     let id = id.as_raw_nonzero().get();
     let worker = group_and_session(Path::new("/proc/self"));

@@ -13,14 +13,23 @@ use std::sync::{LazyLock, Once};
 
 use super::process_group::GROUP_VARIABLE;
 
-/// The set of sessions is kept in variable names. The grace period ends before the shortest lease can expire.
+/// Its second argument says whether `/proc` exists. The set of sessions is kept in variable names.
+/// The grace period ends before the shortest lease can expire.
 const SCRIPT: &str = r#"
 trap '' HUP INT TERM
 while read -r action id; do
     if [ "$action" = add ]; then eval "arqon_session_$id=1"; else unset "arqon_session_$id"; fi
 done
-for id in $(set | sed -nE 's/^arqon_session_([0-9]+)=.*/\1/p'); do ids=${ids:+$ids|}$id; done
+for id in $(set | sed -nE 's/^arqon_session_([0-9]+)=.*/\1/p'); do ids=${ids:+$ids|}$id; leaders="$leaders -$id"; done
 [ "$ids" ] || exit 0
+if [ "$2" = false ]; then
+    for _ in 1 2 3; do
+        leaders=$(ps -A -o pid= -o ppid= -o pgid= | awk -v known="$(echo $leaders)" '
+            { parent[$1] = $2; group[$1] = $3 }
+            END { print known; for (id in group) if (index(" " known " ", " -" group[parent[id]] " ")) print -group[id] }')
+    done
+    kill -TERM $leaders; sleep 0.25; kill -KILL $leaders; exit
+fi
 read -r _ _ _ _ _ session _ </proc/$$/stat
 marked() {
     files=$(cat /proc/[0-9]*/stat | sed -nE "s,^([0-9]+) .*\) . [0-9]+ [0-9]+ $session [-0-9 ]+\$,/proc/\1/environ,p")
@@ -38,7 +47,7 @@ kill -KILL $(groups)
 /// Its input closes when this process exits, however that happens.
 static REAPER: LazyLock<Option<Child>> = LazyLock::new(|| {
     Command::new("sh")
-        .args(["-c", SCRIPT, "arqon-reaper", GROUP_VARIABLE])
+        .args(["-c", SCRIPT, "arqon-reaper", GROUP_VARIABLE, &arqon_proto::platform::is_linux().to_string()])
         .env_clear()
         .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
         .stdin(Stdio::piped())

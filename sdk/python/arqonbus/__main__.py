@@ -11,11 +11,12 @@ from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 
 from ._admin_port import Access, AdminPort
+from ._platform import require_unix
 from .capacity.member import Capacity
 from .capacity.metrics import PoolMetrics
 from .errors import BusError, Invalid
 from .tasks.serving import load, serve
-from .tasks.supervisor import SOCKET_VARIABLE, Members, inherited_member, supervise
+from .tasks.supervisor import EX_CONFIG, EX_TEMPFAIL, SOCKET_VARIABLE, Members, inherited_member, supervise
 
 PROCESS_COUNT_MAX = 1_024
 APP_HELP = "the module or file, and the name of its App (default: app)"
@@ -91,6 +92,7 @@ def parse() -> argparse.Namespace:
 
 
 def run_worker(arguments: argparse.Namespace) -> int:
+    require_unix("the worker")
     if arguments.concurrency is None and not (arguments.offer or arguments.pool or arguments.admin_listen):
         return supervise(arguments.processes, arguments.drain)
     with ExitStack() as stack:
@@ -127,7 +129,7 @@ def main() -> int:
             serve(arguments, socket.socket(fileno=int(descriptor)), inherited_member())
     except BusError as problem:
         print(f"arqonbus: {problem}", file=sys.stderr)
-        return os.EX_TEMPFAIL if problem.retryable else os.EX_CONFIG
+        return EX_TEMPFAIL if problem.retryable else EX_CONFIG
     except KeyboardInterrupt:
         return 130
     return 0

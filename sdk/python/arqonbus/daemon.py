@@ -37,6 +37,7 @@ from jsonschema import Draft202012Validator
 from jsonschema.exceptions import best_match
 
 from ._admin_port import Access, AdminPort
+from ._platform import require_unix
 from .client import BusClient
 from .errors import BusError, Invalid
 from .event import new_event
@@ -283,6 +284,7 @@ def _self_test(handler: Handler) -> bool:
     self_test: Callable[[], Generator[Check]] | None = getattr(handler, "self_test", None)
     if self_test is None:
         raise Invalid("--self-test: this operator has none", "INVALID", field="self_test")
+    require_unix("a self-test")
     print(SELF_TEST_WARNING, file=sys.stderr)
     # An exception lets the test's `finally` clauses switch the device off.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):

@@ -1,4 +1,4 @@
-"""A bus on this machine, for scripts, notebooks and tests. Needs Linux and the `arqon` binary.
+"""A bus on this machine, for scripts, notebooks and tests. Needs the `arqon` binary, and so Linux or macOS.
 
 Example:
 
@@ -14,9 +14,7 @@ import atexit
 import json
 import logging
 import os
-import select
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -26,9 +24,11 @@ from importlib import metadata
 from types import TracebackType
 from typing import Any, Self
 
+from ._platform import require_unix
 from .client import BusClient
 from .connection import close_all
 from .errors import BusError
+from .process_tree import ProcessTree
 
 # `arqon up` gives the Shield and the node 60 s each to stop, and then reports which of them did not.
 EXIT_TIMEOUT = 130
@@ -36,10 +36,11 @@ EXIT_TIMEOUT = 130
 # Stops the bus if the interpreter dies. The kernel's parent-death signal would also fire when the thread that started
 # the bus ends, and a pipe would be held open by forked children.
 _WATCHDOG = """
-import select, signal
-owner, bus = 0, 1
-if bus not in select.select([owner, bus], [], [])[0]:
-    signal.pidfd_send_signal(bus, signal.SIGTERM)
+import os, signal, sys, time
+owner, bus = map(int, sys.argv[1:])
+while os.getppid() == owner:
+    time.sleep(0.1)
+os.kill(bus, signal.SIGTERM)
 """
 
 
@@ -85,11 +86,11 @@ class LocalBus:
         self.program = find_program()
         self._options = [] if data is None else ["--data", os.path.abspath(os.path.expanduser(data))]
         self._options += [os.fspath(option) for option in options]
-        self._pidfds: list[int] = []
         self.start()
 
     def start(self) -> None:
         """Starts the bus again after `kill` or `close`. With a `data` directory, it keeps its data and ports."""
+        require_unix("a local bus")
         if self in _running:
             return
         self._watchdog: subprocess.Popen[bytes] | None = None
@@ -113,7 +114,6 @@ class LocalBus:
                 raise RuntimeError(f"{self.program} up failed to start: exit code {code}: {self._release()}")
             self.info = info = json.loads(line)
             self.url, self.token = info["server"], info["token"]
-            self._pidfds = [os.pidfd_open(process) for process in info["pids"]]
         except BaseException:
             self.close()
             raise
@@ -158,15 +158,11 @@ class LocalBus:
         """Kills all processes of the bus immediately, to simulate a machine failure."""
         if self not in _running:
             return
-        self._process.kill()
+        processes = ProcessTree()
+        if self._process.poll() is None:
+            processes.add(self._process.pid)
+        processes.kill(EXIT_TIMEOUT)
         self._process.wait()
-        for pidfd in self._pidfds:
-            with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
-            # The pidfd becomes readable once the process has exited and its ports are free.
-            exited = select.poll()
-            exited.register(pidfd, select.POLLIN)
-            exited.poll()
         self._release()
 
     def close(self) -> None:
@@ -182,11 +178,14 @@ class LocalBus:
         if errors := self._release():
             logging.getLogger("arqonbus").warning("the local bus reported: %s", errors)
 
+    @property
+    def _pidfds(self) -> list[int]:
+        """For tests, including those of earlier releases. Only on Linux."""
+        return [os.pidfd_open(pid) for pid in self.info["pids"]]
+
     def _release(self) -> str:
         """Cleans up after the bus has exited. Returns the end of its standard error."""
         _running.discard(self)
-        while self._pidfds:
-            os.close(self._pidfds.pop())
         if self._watchdog is not None:
             self._watchdog.kill()
             self._watchdog.wait()
@@ -211,20 +210,14 @@ def _copy_environment() -> dict[str, str]:
 
 
 def _watch(bus: int) -> subprocess.Popen[bytes]:
-    pidfds = [os.pidfd_open(os.getpid()), os.pidfd_open(bus)]
-    try:
-        # As standard input and output, the descriptors are small enough for `select`.
-        return subprocess.Popen(
-            [sys.executable, "-I", "-S", "-c", _WATCHDOG],
-            env=_copy_environment(),
-            stdin=pidfds[0],
-            stdout=pidfds[1],
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,
-        )
-    finally:
-        for pidfd in pidfds:
-            os.close(pidfd)
+    return subprocess.Popen(
+        [sys.executable, "-I", "-S", "-c", _WATCHDOG, str(os.getpid()), str(bus)],
+        env=_copy_environment(),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
 
 
 _running: set[LocalBus] = set()

@@ -221,7 +221,7 @@ def _after_fork_in_child() -> None:
 
 @cache
 def install() -> None:
-    if sys.platform != "linux":
+    if sys.platform == "win32":
         return
     from multiprocessing.process import BaseProcess
 

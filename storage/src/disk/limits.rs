@@ -22,7 +22,8 @@ impl ProcessLimits {
     pub fn raise() -> Self {
         let limit = getrlimit(Resource::Nofile);
         if limit.current != limit.maximum {
-            let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+            // macOS has no hard limit, but may refuse a soft one above its OPEN_MAX.
+            let raised = Rlimit { current: limit.maximum.or(limit.current.max(Some(10_240))), maximum: limit.maximum };
             if let Err(error) = setrlimit(Resource::Nofile, raised) {
                 tracing::warn!("raising the limit of open files from {:?} failed: {error}", limit.current);
             }

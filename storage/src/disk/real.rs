@@ -7,25 +7,24 @@
 use std::fs;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
-use rustix::fs::{AtFlags, FlockOperation, OFlags, StatxFlags, flock, fstatfs, statvfs, statx};
+use rustix::fs::{FlockOperation, flock, statvfs};
 
 use super::blocks::{self, READ_SIZE_MAX, ReadBuffer};
 use super::descriptors::{CachedFile, Charge, Descriptor, Descriptors};
 use super::limits::ProcessLimits;
+use super::platform::{is_ext4, open_direct, populate};
 use super::reclaim::{self, Reclaimer};
 use super::{BLOCK_SIZE, BlockFile, Disk, DiskSpace, File};
 use arqon_proto::planted::{self, Bug};
 
 /// Slices that one pwritev takes.
 const SLICE_COUNT_MAX: usize = 512;
-/// `f_type` of ext2, ext3 and ext4.
-const EXT4: rustix::fs::FsWord = 0xef53;
 
 /// A directory of the file system.
 pub struct RealDisk {
@@ -97,7 +96,7 @@ impl RealDisk {
     fn flushed_with_lock(&self, file: &fs::File) -> io::Result<bool> {
         let Some(lock) = self.locked() else { return Ok(false) };
         let same_disk = lock.metadata()?.dev() == file.metadata()?.dev();
-        Ok(same_disk && fstatfs(file)?.f_type == EXT4)
+        Ok(same_disk && is_ext4(file)?)
     }
 
     fn change(&self, path: &str) -> io::Result<PathBuf> {
@@ -206,17 +205,6 @@ impl Disk for RealDisk {
         names.sort();
         Ok(names)
     }
-}
-
-/// Opens a file with O_DIRECT, if its file system supports that.
-fn open_direct(path: &Path, write: bool) -> Option<fs::File> {
-    let direct = i32::try_from(OFlags::DIRECT.bits()).ok()?;
-    let file = fs::File::options().read(true).write(write).custom_flags(direct).open(path).ok()?;
-    // Some file systems accept the flag but still use the page cache.
-    let status = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-    let fits = |align: u32| align > 0 && BLOCK_SIZE.is_multiple_of(align as usize);
-    let aligned = fits(status.stx_dio_mem_align) && fits(status.stx_dio_offset_align);
-    (status.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && aligned).then_some(file)
 }
 
 fn sync_parent(folder: &Path) -> io::Result<()> {
@@ -353,7 +341,7 @@ impl File for RealFile {
         let from = usize::try_from(at).map_err(io::Error::other)?;
         // Populate the pages now: touching an unreadable page later would kill the process with SIGBUS.
         if let Some(map) = self.map(capacity)?
-            && map.pages.advise_range(memmap2::Advice::PopulateRead, from, size).is_ok()
+            && populate(&map.pages, from, size)
         {
             return Ok(map.bytes.slice(from..from + size));
         }

@@ -5,13 +5,12 @@
 //! frees whatever is left when the process ends.
 
 use std::collections::VecDeque;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use super::descriptors::Descriptor;
+use super::{descriptors::Descriptor, platform::is_in_use};
 
 /// Bytes freed at a time. A smaller file is freed when it is removed.
 pub(super) const STEP_SIZE: u64 = 1 << 20;
@@ -114,23 +113,6 @@ fn step(file: &fs::File) -> io::Result<Step> {
     }
     file.set_len(metadata.len() - STEP_SIZE)?;
     Ok(Step::Shrunk)
-}
-
-/// Whether any process has another descriptor or a mapping of `file`. Linux grants a write lease only if none has.
-fn is_in_use(file: &fs::File) -> io::Result<bool> {
-    /// From `asm-generic/fcntl.h`.
-    const F_SETSIG: libc::c_int = 10;
-    let control = |command: libc::c_int, argument: libc::c_int| {
-        // SAFETY: the descriptor is open, and these commands take an integer.
-        let status = unsafe { libc::fcntl(file.as_raw_fd(), command, argument) };
-        if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-    };
-    // Opening a leased file signals the lease owner. SIGURG is ignored, but the default SIGIO would end the process.
-    control(F_SETSIG, libc::SIGURG)?;
-    match control(libc::F_SETLEASE, libc::F_WRLCK) {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
-        leased => leased.and_then(|()| control(libc::F_SETLEASE, libc::F_UNLCK)).map(|()| false),
-    }
 }
 
 #[cfg(test)]

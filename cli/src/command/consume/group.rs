@@ -15,8 +15,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the events of the partitions assigned to this member, until the limit or a signal.
 pub(super) async fn consume(args: &ConsumeArgs, group: &str, signals: &mut StopSignals) -> Result<(), Failure> {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = format!("{}:{}", host.trim().chars().take(100).collect::<String>(), std::process::id());
+    let host = arqon_operators::platform::host_name();
+    let name = format!("{}:{}", host.chars().take(100).collect::<String>(), std::process::id());
     let open = async |from: Option<From>| {
         let options = GroupOptions { from: from.unwrap_or(From::Earliest), name: name.clone(), ..Default::default() };
         let client = args.connect.client().await?;

@@ -12,6 +12,7 @@ use tokio::process::{Child, Command};
 
 use super::bus::Bus;
 use crate::Failure;
+use crate::platform::parent_of;
 
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,9 +91,4 @@ pub(super) fn command_count<'a>(operators: impl Iterator<Item = &'a OperatorRegi
         command.ok_or((&operator.host, operator.pid, &operator.version))
     });
     commands.collect::<HashSet<_>>().len()
-}
-
-fn parent_of(pid: u32) -> Option<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }

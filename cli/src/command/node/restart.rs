@@ -54,8 +54,8 @@ impl Backoff {
 pub fn exec(waited_for: Duration) -> Result<(), Failure> {
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_else(|| OsString::from("arqon"));
-    // The running binary, even if the file at its path has been replaced.
-    let mut command = Command::new("/proc/self/exe");
+    let program = crate::platform::running_program();
+    let mut command = Command::new(program.map_err(|error| Failure::failed(format!("cannot restart: {error}")))?);
     command.arg0(name).args(arguments).env(DELAY_VARIABLE, waited_for.as_secs().to_string());
     Err(Failure::failed(format!("cannot restart: {}", command.exec())))
 }

@@ -113,6 +113,9 @@ impl<'a> Watchdog<'a> {
 
 /// Fails if a program that supervision needs is missing.
 pub(super) async fn check_tools() -> Result<(), Failure> {
+    if !arqon_proto::platform::is_linux() {
+        return Err(Failure::failed("an exclusive queue needs Linux, where all processes of a command can be ended"));
+    }
     let script = "for tool in setsid timeout cat sed sort sleep; do command -v $tool >/dev/null || echo $tool; done";
     let output = Command::new("sh").args(["-c", script]).output().await;
     let output = output.map_err(|error| Failure::failed(format!("cannot run sh: {error}")))?;

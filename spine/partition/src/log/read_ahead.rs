@@ -202,7 +202,10 @@ fn read_task(
 /// Runs queued reads until the channel closes.
 #[expect(clippy::disallowed_methods, reason = "runs on a reader thread, which does not exist under simulation")]
 fn run(queue: &Mutex<mpsc::Receiver<ReadTask>>) {
-    if let Err(error) = rustix::process::setpriority_process(None, THREAD_NICENESS) {
+    // Elsewhere, this would apply to the whole process.
+    if arqon_proto::platform::is_linux()
+        && let Err(error) = rustix::process::setpriority_process(None, THREAD_NICENESS)
+    {
         tracing::debug!(%error, "cannot lower the priority of a log reader thread");
     }
     let mut written_before = 0;
