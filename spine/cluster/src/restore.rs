@@ -135,6 +135,7 @@ pub async fn restore_into(
     let key = settings.key().map_err(failed)?;
     let nodes = config.nodes(&config.listen_addresses().map_err(failed)?);
     let id = archive_id(&backup, config, own.url());
+    let chosen_number = backup.number;
     if own.newest_number().await?.is_none() {
         let sources = [&[original.url().to_owned()], &backup.sources[..]].concat();
         let original = original.with_sources(stores, &backup.sources)?;
@@ -169,7 +170,17 @@ pub async fn restore_into(
         plan.publish(&own, &config.cluster, key.as_ref()).await?;
     }
     own.check_owner(id).await?;
-    let restored = first_backup(&own, &nodes, source.tenant.as_deref()).await?;
+    let mut restored = first_backup(&own, &nodes, source.tenant.as_deref()).await?;
+    // The first node's choice holds for all, although the source may have newer backups by now.
+    if let Some(record) = restored.restored.as_mut().filter(|record| record.backup_number != chosen_number) {
+        let number = record.backup_number;
+        let fixed =
+            format!("{} holds a restore of backup {number}; for backup {chosen_number}, use another URL", own.url());
+        if record.backup_time_ms >= source.before_ms {
+            return Err(failed(format_args!("--before: {fixed}")));
+        }
+        record.warnings.push(fixed);
+    }
     let metadata = MetadataState::decode(&own.metadata(&restored, key.as_ref()).await?).map_err(failed)?;
     install(store, config.node_id(), &own, &restored, &metadata).await?;
     Ok(restored)

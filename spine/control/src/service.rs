@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use arqon_proto::{
-    Session, code_name,
+    Session, TokenError, code_name,
     wire::{self, control_server},
 };
 use arqon_spine_api::{Api, ChangedVersion, Listing, Revoked};
@@ -112,7 +112,10 @@ impl Control {
             header.and_then(|value| value.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         self.identity.authenticate(token.map_or("", |(_, token)| token.trim())).await.map_err(|error| {
             let client = client.map(|address| address.to_string()).unwrap_or_default();
-            tracing::warn!(client, reason = error.to_string(), "client rejected");
+            // The console's readiness probe has no token, and only needs a response.
+            if error != TokenError::Missing {
+                tracing::warn!(client, reason = error.to_string(), "client rejected");
+            }
             status(self.api.topics.router.token_error(error))
         })
     }

@@ -50,6 +50,8 @@ pub struct Health {
     pub(super) has_failing_reads: AtomicBool,
     /// Whether the local metadata is outdated or its replica has stopped, so that this node misses new policies and settings.
     pub(super) is_metadata_stale: AtomicBool,
+    /// The nodes that have just returned, and that clients may still look for at an earlier IP address.
+    pub(super) awaiting_dns: Mutex<Vec<NodeId>>,
 }
 
 impl Health {
@@ -65,6 +67,7 @@ impl Health {
             is_slow: AtomicBool::new(false),
             has_failing_reads: AtomicBool::new(false),
             is_metadata_stale: AtomicBool::new(false),
+            awaiting_dns: Mutex::default(),
         }
     }
 

@@ -1,7 +1,12 @@
 //! Returns leadership to the preferred leaders, which `balance.rs` chooses, and transfers it on request and at
 //! shutdown. While a queue's preferred leader is unavailable, its results follow the leader of its jobs.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 
 use arqon_proto::{GroupId, NodeId, wire};
 use arqon_raft::Group;
@@ -24,6 +29,8 @@ const HAND_BACK_INTERVAL: Duration = Duration::from_secs(1);
 const HAND_BACK_COUNT_MAX: usize = 32;
 /// A node must have been reachable for this long before leadership returns to it.
 const REACHABLE_TIME_MIN: Duration = Duration::from_secs(5);
+/// The same for a node with a name in DNS, whose IP address may have changed. Kubernetes caches a pod's for up to 30 s.
+const DNS_CACHE_TIME: Duration = Duration::from_secs(30);
 /// A node must have been unable to lead for this long before its queues are brought together elsewhere, so that a
 /// restart causes no extra transfers.
 const UNAVAILABLE_TIME_MIN: Duration = Duration::from_secs(10);
@@ -46,6 +53,12 @@ pub async fn restore_preferred_leaders(router: Arc<Router>, health: Arc<Health>,
         for info in router.nodes().iter().filter(|info| router.host.peer_reachable(info.node.into())) {
             reachable_since.entry(info.node.into()).or_insert_with(Instant::now);
         }
+        let awaiting_dns = router.others().into_iter().filter(|node| {
+            reachable_since.get(node).is_none_or(|since| since.elapsed() < DNS_CACHE_TIME)
+                && router.client_address(*node).is_some_and(|address| has_domain_name(&address))
+        });
+        let awaiting_dns = awaiting_dns.collect();
+        *health.awaiting_dns.lock().unwrap_or_else(PoisonError::into_inner) = awaiting_dns;
         unavailable_since = router
             .others()
             .into_iter()
@@ -65,6 +78,15 @@ pub async fn restore_preferred_leaders(router: Arc<Router>, health: Arc<Health>,
     }
 }
 
+/// Whether `HOST:PORT` has a name with a domain. One without is usually in a hosts file, which is not cached.
+fn has_domain_name(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, _)| host.contains('.') && host.parse::<IpAddr>().is_err())
+}
+
+fn awaits_dns(health: &Health, node: NodeId) -> bool {
+    health.awaiting_dns.lock().unwrap_or_else(PoisonError::into_inner).contains(&node)
+}
+
 /// Makes the nodes without a replica look for the new leaders.
 async fn announce_transfers(router: &Router) {
     call_all::<AnnounceTransfers>(ANNOUNCE_TIMEOUT, &router.host, router.others(), &()).await;
@@ -80,6 +102,9 @@ pub async fn hand_over(router: &Router, health: &Health) {
             && !router.is_shutting_down(node)
             && !router.halted.is_halted_on(node, group.id())
     };
+    if router.others().into_iter().any(|node| awaits_dns(health, node)) {
+        router.host.transfer_leaderships(&|group, node| may_lead(group, node) && !awaits_dns(health, node)).await;
+    }
     router.host.transfer_leaderships(&may_lead).await;
     announce_transfers(router).await;
 }
@@ -119,7 +144,7 @@ fn plan_transfers(
             if successor == router.node || !is_stably_reachable(successor) || !health.may_lead(successor) {
                 return None;
             }
-            if router.halted.is_halted_on(successor, GroupId(placement.group)) {
+            if awaits_dns(health, successor) || router.halted.is_halted_on(successor, GroupId(placement.group)) {
                 return None;
             }
             let partition = router.replicas.get(GroupId(placement.group))?;

@@ -3,7 +3,10 @@
 mod older;
 mod workers;
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use arqon_proto::{Batch, NodeId, Session, Watches, limits, wire};
 use arqon_spine_api::{Credentials, OlderReader, WorkerConnection};
@@ -34,6 +37,8 @@ use super::{
 /// Maximum flow-control credit that a client may accumulate, in bytes.
 const CREDIT_SIZE_MAX: usize = 1 << 30;
 const RETRY_AFTER_MS: u32 = 20;
+/// How long a node tries to catch up with the metadata before it says that a topic does not exist.
+const MISSING_TOPIC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Memory overhead charged for each partition write, in bytes.
 pub(crate) const REQUEST_OVERHEAD_SIZE: usize = 1_536;
 /// Other requests, and responses without batches, only count against the memory budget above this size in bytes.
@@ -377,7 +382,13 @@ impl Shared {
 
     async fn describe_topic(&self, request: wire::DescribeTopic) -> Response {
         let topics = &self.port.api.topics;
-        let topic = topics.find(&self.credentials.session(), &request)?;
+        let session = self.credentials.session();
+        if topics.find(&session, &request).is_err_and(|cause| cause.kind == ErrorKind::NotFound) {
+            // The topic may have been created while the others could not reach this node, as after its address has changed.
+            let refreshed = timeout(MISSING_TOPIC_TIMEOUT, self.port.router.metadata.refresh()).await;
+            refreshed.map_err(|_| error(ErrorKind::Overloaded, "this node is catching up with the metadata"))?;
+        }
+        let topic = topics.find(&session, &request)?;
         // Descriptions can be large, so do not build one while an earlier response waits for memory.
         drop(self.share.lock_responses().await);
         Ok(Reply::plain(Body::TopicDescription(topics.full_description(&topic))))
