@@ -20,7 +20,7 @@ jobs:
   check:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - run: deploy/scripts/check staging
       # Production is invalid until its digests are filled in.
@@ -34,7 +34,7 @@ jobs:
     environment: staging
     concurrency: {group: arqonbus-staging, cancel-in-progress: false}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - run: deploy/scripts/deploy staging
         env:
@@ -47,7 +47,7 @@ jobs:
     environment: production
     concurrency: {group: arqonbus-production, cancel-in-progress: false}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - run: deploy/scripts/deploy production
         env:

@@ -17,13 +17,13 @@ jobs:
     timeout-minutes: 300
     steps:
       # The compatibility tests take earlier releases from the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with: {persist-credentials: false, fetch-depth: 0}
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with: {python-version: "3.11"}
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v5
         with: {node-version: "20"}
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
       - uses: mamba-org/setup-micromamba@v2
         with: {init-shell: none}
@@ -34,5 +34,5 @@ jobs:
       - if: failure()
         run: sudo tar -cf target/test-logs.tar -C target test-logs
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with: {name: test-logs, path: target/test-logs.tar}

@@ -41,7 +41,7 @@ jobs:
       SLO_LATENCY: ${{ inputs.slo_latency }}
       STEP_ONLY: ${{ inputs.step_only }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: deploy/scripts/promote staging production "$OPERATOR" "$SLO_SUCCESS" "$SLO_LATENCY"
         env:
           ARQON_TOKEN: ${{ secrets.ARQON_TOKEN }}

@@ -17,22 +17,28 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A newer runner's C library would fail .ci/glibc.
         include:
-          - {architecture: x86-64, runner: ubuntu-22.04}
-          - {architecture: arm64, runner: ubuntu-22.04-arm}
+          - {architecture: x86-64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
+    # The runner's own C library would fail .ci/glibc. The privileges are for buildah.
+    container: {image: "rust:1.95-bookworm", options: --privileged}
+    defaults: {run: {shell: bash}}
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - uses: actions/setup-python@v5
-        with: {python-version: "3.11"}
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
-      - run: sudo apt-get update && sudo apt-get install --yes pkg-config libasound2-dev libgl1
+      - name: Install the build tools
+        run: |
+          apt-get update
+          apt-get install --yes pkg-config libasound2-dev libgl1 python3-venv buildah
+          git config --global --add safe.directory "$PWD"
+          python3 -m venv /opt/python
+          echo /opt/python/bin >>"$GITHUB_PATH"
       - run: wrapper=$(deploy/packages/train) && echo "RUSTC_WORKSPACE_WRAPPER=$wrapper" >>"$GITHUB_ENV"
       - run: deploy/packages/build --out dist deb tarball image operators
-        env: {CONTAINER_ENGINE: docker}
+        env: {BUILDAH_ISOLATION: chroot, STORAGE_DRIVER: vfs}
       - run: .ci/glibc target/release/arqon
       - name: Build the wheels
         run: |
@@ -46,9 +52,9 @@ jobs:
           python -c 'import arqonbus'
           .ci/glibc "$(python -c 'import arqonbus._core as core; print(core.__file__)')"
           arqon demo
-          sudo apt-get install --yes ./dist/*.deb
+          apt-get install --yes ./dist/*.deb
           for name in nvm bowlnet helios instrument optical qml; do "$name-operator" --help; done
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: arqonbus-${{ matrix.architecture }}
           path: dist
