@@ -75,6 +75,8 @@ impl Reader {
         let mut shell = Command::new("timeout");
         shell.args(["--foreground", "10m", "bash", "-exo", "pipefail", "-c", &script]);
         shell.current_dir(self.folder.path()).env("PATH", path).env("no_proxy", "127.0.0.1");
+        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        shell.env("PORT", free.port().to_string());
         for (name, value) in self.cluster.arqon(&[]).get_envs() {
             match value {
                 Some(value) => shell.env(name, value),
@@ -223,8 +225,16 @@ fn canary() {
 #[test]
 fn console() {
     let reader = Reader::new();
-    reader.follow("docs/guides/console.md", &["HELLO"]);
+    reader.follow("docs/guides/console.md", &[]);
     assert!(reader.shell("arqon job logs shop.jobs --id order-17").contains("out of stock"));
+}
+
+#[test]
+fn http() {
+    // Releases up to 0.5.0 have no such page.
+    if manual_root().join("docs/guides/http.md").exists() {
+        Reader::new().follow("docs/guides/http.md", &["HELLO", "LATER", r#""result":3"#]);
+    }
 }
 
 #[test]
