@@ -38,6 +38,7 @@ nodes:
     log: {json: true}
   resources:
     requests: {cpu: 500m, memory: 1Gi}
+    limits: {memory: 4Gi}         # includes the page cache; left out if the request is larger
   egress: []                      # NetworkPolicy rules, such as for an identity provider or a trace collector
   # Shields, the console and operators also take these four.
   podAnnotations: {}
@@ -53,6 +54,8 @@ archive:
   region: ""                      # default: us-east-1
   secret: ""                      # with credentials and backup.key; default: RELEASE-archive
   serviceAccount: ""              # an existing one with a role (web identity or EKS Pod Identity), instead of credentials
+  restoreFrom: ""                 # an old cluster's URL; a new release then fills its volumes, and starts no node
+  restoreOptions: []              # further arguments of `arqon cluster restore`, such as [--before, 20m]
 
 # A listener for Kafka clients inside Kubernetes, on port 9092 of every node. Its settings go in nodes.config.kafka.
 kafka:

@@ -2,9 +2,13 @@
 
 import os
 import subprocess
+from functools import cache
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).resolve()
+PROGRAM = Path(os.environ.get("ARQON_PROGRAM", TARGET / "release/arqon"))
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.5.0", "26feae98"
 
 
 def run(*command, **environment) -> str:
@@ -23,3 +27,15 @@ def build(out: Path, *arguments: str, **environment) -> list[Path]:
     """Builds packages, with a fixed time so that a commit during the tests does not change them."""
     command = [REPOSITORY / "deploy/packages/build", "--development", "--out", out, *arguments]
     return [Path(line) for line in run(*command, SOURCE_DATE_EPOCH="1790000000", **environment).splitlines()]
+
+
+@cache
+def previous_release() -> tuple[Path, Path]:
+    """The source tree of the last release, and a development build of its binary."""
+    releases = TARGET / "releases"
+    tree, target = releases / PREVIOUS_VERSION, releases / f"build-{PREVIOUS_VERSION}"
+    tree.mkdir(parents=True, exist_ok=True)
+    run("bash", "-o", "pipefail", "-c", 'git -C "$0" archive "$1" | tar -xC "$2"', REPOSITORY, PREVIOUS_COMMIT, tree)
+    environment = {"CARGO_TARGET_DIR": str(target), "GIT_CEILING_DIRECTORIES": str(releases), "CARGO_INCREMENTAL": "0"}
+    run("env", f"--chdir={tree}", "nice", "cargo", "build", "--locked", **environment)
+    return tree, target / "debug/arqon"

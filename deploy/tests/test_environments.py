@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 import yaml
 from kube.release import Release
-from kube.sandbox import CHART, DIGEST, REPOSITORY, SCRIPTS, Sandbox, documents, eventually, run
+from kube.sandbox import CHART, DIGEST, REPOSITORY, SCRIPTS, Sandbox, documents
+from namespaces import eventually, run
 
 STAGES = ("staging", "production")
 WORKFLOWS = {path.stem: yaml.safe_load(path.read_text()) for path in (REPOSITORY / ".github/workflows").glob("*.yml")}

@@ -50,11 +50,13 @@ spec:
               name: {{ quote .tlsSecret }}
               items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
           {{- end }}
-          {{- if and (eq .role "node") (.root.Values.archive).url }}
+          {{- if eq .role "node" }}
+          {{- /* Also without an archive: a running pod gets a new configuration, and must find the files that it names. */}}
           - secret:
-              name: {{ .root.Values.archive.secret | default (print .root.Release.Name "-archive") | quote }}
+              optional: {{ empty (.root.Values.archive).url }}
+              name: {{ (.root.Values.archive).secret | default (print .root.Release.Name "-archive") | quote }}
               items:
-                {{- if not .root.Values.archive.serviceAccount }}
+                {{- if not (.root.Values.archive).serviceAccount }}
                 - {key: credentials, path: archive.credentials}
                 {{- end }}
                 - {key: backup.key, path: backup.key}
@@ -94,4 +96,15 @@ readinessProbe:
   httpGet: {path: /readyz, port: {{ $port }}, scheme: {{ $scheme }}}
   periodSeconds: 2
   timeoutSeconds: 2
+{{- end }}
+
+{{- define "arqonbus.antiAffinity" -}}
+{{- if eq .values.antiAffinity "required" -}}
+affinity:
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels: {{- include "arqonbus.selector" . | nindent 12 }}
+{{- end }}
 {{- end }}

@@ -26,3 +26,10 @@
     {{- fail (printf "nodes.count is %d, but %d nodes are installed; run `arqon cluster decommission` and `arqon cluster remove-node` for the nodes above %d, then set nodes.allowScaleDown" $count (int .spec.replicas) $count) }}
   {{- end }}
 {{- end }}
+{{- range $ordinal := until (int .Values.nodes.count) }}
+  {{- with lookup "batch/v1" "Job" $.Release.Namespace (printf "%s-node-%d-restore" $.Release.Name $ordinal) }}
+    {{- if not .status.succeeded }}
+      {{- fail (printf "the Job %s has not restored its volume, so the node would start empty; read its log" .metadata.name) }}
+    {{- end }}
+  {{- end }}
+{{- end }}

@@ -1,4 +1,13 @@
 {{- define "arqonbus.nodes" -}}
+{{- /* Values for a chart without the default limit may request more, which Kubernetes would refuse. */}}
+{{- if eq (dig "resources" "limits" "memory" "" .values | toString) "4Gi" }}
+  {{- $request := dig "resources" "requests" "memory" "0" .values | toString }}
+  {{- $unit := regexFind "[kKMGT]i?$" $request }}
+  {{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+  {{- if gt (mulf (trimSuffix $unit $request) (get $units $unit)) 4294967296.0 }}
+    {{- $_ := unset .values.resources.limits "memory" }}
+  {{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +17,7 @@ metadata:
     arqonbus/domain: {{ include "arqonbus.domain" .root | quote }}
     arqonbus/tls-secret: {{ quote .tlsSecret }}
 spec:
-  replicas: {{ .values.count }}
+  replicas: {{ empty (.root.Values.archive).restoreFrom | ternary .values.count 0 }}
   serviceName: {{ .name }}-headless
   # No node is ready before a quorum is up, so an ordered start would never finish.
   podManagementPolicy: Parallel
@@ -22,14 +31,7 @@ spec:
     {{- include "arqonbus.pod" . | nindent 4 }}
       # Each of the four steps of a shutdown may take 10 s.
       terminationGracePeriodSeconds: 60
-      {{- if eq .values.antiAffinity "required" }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "arqonbus.selector" . | nindent 18 }}
-      {{- end }}
+      {{- include "arqonbus.antiAffinity" . | nindent 6 }}
       containers:
         - name: node
           image: {{ include "arqonbus.image" (dict "root" .root "image" .root.Values.image "key" "image") | quote }}

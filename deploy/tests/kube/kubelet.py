@@ -190,7 +190,7 @@ class Pod(threading.Thread):
             "podIP": self.address,
             "podIPs": [{"ip": self.address}],
             "conditions": [{"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": self.transition_time}],
-            "containerStatuses": [{**container, "ready": self.is_ready, "state": state}],
+            "containerStatuses": [{**container, "ready": self.is_ready, "started": is_running, "state": state}],
         }
         if status != self.status:
             api("PATCH", f"{self.path}/status", {"status": status})

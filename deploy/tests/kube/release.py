@@ -77,9 +77,6 @@ class Release:
     def ready(self, component="node"):
         return {name for name, pod in self.pods(component).items() if is_ready(pod)}
 
-    def pod_file(self, pod, name):
-        return (self.sandbox.directory / "pods" / self.namespace / pod / name).read_text()
-
 
 def is_ready(pod):
     conditions = {condition["type"]: condition["status"] for condition in pod["status"].get("conditions", [])}

@@ -1,23 +1,24 @@
-"""A real Kubernetes control plane in network, mount and PID namespaces of its own. It needs root."""
+"""A real Kubernetes control plane with a stand-in for the kubelet, in namespaces of its own. It needs root.
+
+It runs what one small host cannot: production's five large nodes, with images that are pinned by digest.
+"""
 
 import json
 import os
 import secrets
 import shlex
 import shutil
-import subprocess
 import sys
-import time
 from pathlib import Path
 
 import yaml
+from namespaces import TIMEOUT_SECONDS, Namespaces, eventually
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 CHART = REPOSITORY / "deploy/helm"
 SCRIPTS = REPOSITORY / "deploy/scripts"
 # No image exists, and the stand-in kubelet pulls none.
 DIGEST = "sha256:" + "0" * 64
-TIMEOUT_SECONDS = 240
 # The API server stores these kinds without validating them, and no controller acts on them.
 CUSTOM_KINDS = {
     "Certificate": "cert-manager.io/v1",
@@ -27,29 +28,13 @@ CUSTOM_KINDS = {
 }
 
 
-def run(*command, fails=False, **options):
-    """Returns the output of a command that must succeed, or with `fails` the errors of one that must fail."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False, **options)
-    assert bool(done.returncode) == fails, f"{shlex.join(map(str, command))}\n{done.stdout}{done.stderr}"
-    return done.stderr if fails else done.stdout
-
-
 def documents(text):
     return [document for document in yaml.safe_load_all(text) if document]
 
 
-def eventually(condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out at line {condition.__code__.co_firstlineno}"
-        time.sleep(0.25)
-    return result
-
-
-class Sandbox:
+class Sandbox(Namespaces):
     def __init__(self, directory):
         self.directory = directory
-        self.children = []
         for name in "bin", "image":
             (directory / name).mkdir()
         program = Path(os.environ["ARQON_PROGRAM"])
@@ -66,7 +51,7 @@ class Sandbox:
             pod={directory}/pods/$2/$4 && shift 7 && exec sh "$pod/exec" "$@"
         """
         self.write("bin/kubectl", wrapper).chmod(0o755)
-        self.environment = {
+        environment = {
             "PATH": f"{directory}/bin:{directory}/image:{os.environ['PATH']}",
             "HOME": str(directory),
             "KUBECONFIG": str(directory / "kubeconfig"),
@@ -83,40 +68,12 @@ class Sandbox:
             echo; exec cat
         """
         command = ["unshare", "--net", "--mount-proc", "--pid", "--kill-child", "sh", "-ec", script]
-        self.init = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert self.init.stdout.readline(), "cannot create namespaces; these tests need root"
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        # Every process in the PID namespace ends with its first one.
-        self.init.communicate()
-        for child in self.children:
-            child.wait()
-
-    def write(self, name, text):
-        (self.directory / name).write_text(text)
-        return self.directory / name
+        super().__init__(directory, environment, command)
 
     def inside(self, command, cwd=None):
         pid = self.init.pid
         enter = [f"--target={pid}", "--net", "--mount", f"--pid=/proc/{pid}/ns/pid_for_children"]
         return ["nsenter", *enter, "env", f"--chdir={cwd or self.directory}", *map(str, command)]
-
-    def run(self, *command, env=None, cwd=None, **options):
-        return run(*self.inside(command, cwd), env=self.environment | (env or {}), **options)
-
-    def succeeds(self, *command, env=None):
-        options = {"env": self.environment | (env or {}), "capture_output": True, "timeout": TIMEOUT_SECONDS}
-        return subprocess.run(self.inside(command), check=False, **options).returncode == 0
-
-    def spawn(self, name, *command, env=None, **options):
-        """Starts a process that writes to NAME.log."""
-        with open(self.directory / f"{name}.log", "w") as log:
-            options |= {"env": self.environment | (env or {}), "stdout": log, "stderr": log}
-            self.children.append(subprocess.Popen(self.inside(command), **options))
-        return self.children[-1]
 
     def start(self):
         token = secrets.token_hex()
