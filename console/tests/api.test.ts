@@ -157,7 +157,7 @@ test("a script can set every direct job option", async () => {
 test("a topic shows every topic and queue setting", async () => {
   await cluster.arqon("topic create set.jobs --retention 1h --attempts-max 7 --exclusive".split(" "));
   await cluster.arqon(
-    "queue set set.jobs --concurrency 4 --rate 9/s --key-concurrency 2 --key-rate 3/s --fair --large-payloads --require-silence --require-idempotence".split(
+    "queue set set.jobs --concurrency 4 --rate 9/s --key-concurrency 2 --key-rate 3/s --fair --large-payloads --require-silence --require-idempotence --job-ids 300000".split(
       " ",
     ),
   );

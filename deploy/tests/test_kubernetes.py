@@ -330,7 +330,8 @@ def test_a_removed_node_is_not_added_again(release):
     release.upgrade("nodes.count=5")
     release.script("add-nodes")
     release.arqon("cluster", "decommission", "5")
-    release.arqon("cluster", "remove-node", "5")
+    other = f"arqonbus-node-0.arqonbus-node-headless.{release.domain}:7700"
+    release.arqon("cluster", "remove-node", "5", f"--server={other}")
     health = ["exec", "arqonbus-node-4", "--container", "node", "--", "arqon", "health"]
     eventually(lambda: "arqonbus-node-4" not in release.ready())
     eventually(lambda: "was removed" in release.kubectl(*health, "--config=/etc/arqonbus/config.toml", fails=True))

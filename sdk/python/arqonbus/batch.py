@@ -59,9 +59,10 @@ class WorkerLoop:
 
     async def _step(self) -> bool:
         """Takes and processes one batch. Returns whether the worker goes on."""
-        if jobs := self._take() or await self._gather():
-            await (self._process(jobs) if self._is_blocking else self._spawn(jobs))
-        return bool(jobs)
+        if not (jobs := self._take() or await self._gather()):
+            return False
+        await (self._process(jobs) if self._is_blocking else self._spawn(jobs))
+        return True
 
     async def _spawn(self, jobs: list[_core.Job]) -> None:
         """Processes the jobs in a task of their own, and waits until a slot is free for the next ones."""

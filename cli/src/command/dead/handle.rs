@@ -107,7 +107,8 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
         let progress = format!(" (at least {done} of {count} were processed; see `arqon dead list`)");
         return Err(Failure::from(error).followed_by(progress));
     }
-    refusals.iter().for_each(|refusal| eprintln!("arqon: {}", crate::command::job::escaped(refusal)));
+    // The error names the first.
+    refusals.iter().skip(1).for_each(|refusal| eprintln!("arqon: {}", crate::command::job::escaped(refusal)));
     if args.json {
         let mut document =
             json!({ "topic": args.topic, "action": if retry { "retry" } else { "drop" }, "count": done });
@@ -120,8 +121,8 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
         }
         change::json(document, Some(done > 0))?;
     }
-    if !refusals.is_empty() {
-        return Err(Failure::failed(format!("retried {done} of {counted}; {} refused and still open", refusals.len())));
+    if let Some(first) = refusals.first() {
+        return Err(Failure::failed(format!("{first} ({done} retried, {} refused and still open)", refusals.len())));
     }
     if args.json {
         return Ok(());
