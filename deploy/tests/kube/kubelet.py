@@ -96,6 +96,8 @@ class Pod(threading.Thread):
         for source in volume["projected"]["sources"]:
             ((kind, reference),) = source.items()
             found = api("GET", f"namespaces/{self.namespace}/{kind.lower()}s/{reference['name']}")
+            if not found and reference.get("optional"):
+                continue
             if not found:
                 return False
             decode = base64.b64decode if kind == "secret" else str.encode

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use arqon_proto::{OUTCOME_HEADER, limits::HEADER_COUNT_MAX};
+use arqon_proto::{OUTCOME_HEADER, limits::HEADER_COUNT_MAX, provenance::CALLS_HEADER};
 use arqon_sdk::{
     CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, Parent, TOMBSTONE_HEADER, wire,
 };
@@ -305,7 +305,10 @@ impl Event {
 
     #[getter]
     fn headers(&self) -> HashMap<String, String> {
-        self.event.headers.clone()
+        let mut headers = self.event.headers.clone();
+        // It is for replays. Programs compare and copy the headers of results.
+        headers.remove(CALLS_HEADER);
+        headers
     }
 
     #[getter]

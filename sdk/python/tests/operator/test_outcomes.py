@@ -13,8 +13,6 @@ import pytest
 from arqonbus import AsyncBusClient, AsyncJobMessage, BusClient, Cause, Invalid, JobFailed, JobMessage, new_event
 from arqonbus.testing import LocalBus
 
-NO_CALLS = {"arqonbus-calls": "{}"}
-
 
 def serve(
     bus: BusClient, jobs: str, handler: Callable[[BusClient, JobMessage], object], version: str = "1", **options: Any
@@ -57,7 +55,7 @@ def test_a_handler_states_the_outcome(bus: BusClient, jobs: str, how: str) -> No
     serve(bus, jobs, handle)
     review = bus.submit(jobs, {"result": {"error": "missing comma"}, "outcome": "succeeded"}).result(timeout=30)
     assert (review.outcome, review.job_error, review.json()) == ("succeeded", None, {"error": "missing comma"})
-    assert review.headers == NO_CALLS
+    assert review.headers == {}
     failed = failure(bus, jobs, {"result": {"loss": 9}, "outcome": "failed"})
     assert (failed.outcome, failed.traceback) == ("failed", None)
     assert failed.result.json()["error"], "older clients read only the payload"
@@ -124,7 +122,7 @@ def test_a_long_traceback_keeps_both_ends(bus: BusClient, jobs: str) -> None:
 def test_an_operator_can_switch_tracebacks_off(bus: BusClient, jobs: str) -> None:
     serve(bus, jobs, lambda _, job: parse(job), tracebacks=False)
     failed = failure(bus, jobs, {})
-    assert (str(failed), failed.traceback, failed.result.headers) == ("KeyError: 'text'", None, NO_CALLS)
+    assert (str(failed), failed.traceback, failed.result.headers) == ("KeyError: 'text'", None, {})
 
 
 def test_a_result_names_its_cause(bus: BusClient, jobs: str) -> None:
