@@ -153,9 +153,7 @@ class Call(Generic[R_co]):
         if origin is None or self.task._job_options.get("job_id"):
             job_id = self.task._job_options.get("job_id")
             job = self._submit(job_id, self._members(job_id))
-            if job_id and (not job.receipt or job.receipt.duplicate) and self._differs_from(job):
-                message = "the job id %r already belongs to %s/%d/%d, which has other arguments; its result is returned"
-                logger.warning(message, job_id, *job.location)
+            self._warn_of_reused_id(job)
             return TaskHandle(self.task, job)
         job_id = origin.next_id(self._digest())
         members = self._members(job_id)
@@ -168,6 +166,12 @@ class Call(Generic[R_co]):
         if origin.is_repeated and self._resume([job]):
             job = self._submit(job_id, members, retry_of=job)
         return TaskHandle(self.task, job)
+
+    def _warn_of_reused_id(self, job: JobHandle) -> None:
+        job_id = self.task._job_options.get("job_id")
+        if job_id and (not job.receipt or job.receipt.duplicate) and self._differs_from(job):
+            message = "the job id %r already belongs to %s/%d/%d, which has other arguments; its result is returned"
+            logger.warning(message, job_id, *job.location)
 
     async def submit_async(self) -> TaskHandle[R_co]:
         """Like `submit`, without blocking the event loop."""
@@ -218,7 +222,10 @@ class Call(Generic[R_co]):
             return bus.submit(topic, self.payload, **self._options(job_id, retry_of))
         queue = (self.members[0] if self.members else self).task._queue()
         follow_up = new_event(self.payload, **self._options(job_id, retry_of))
-        return bus.submit_join(queue.name, members, then=topic, then_payload=follow_up).follow_up
+        join = bus.submit_join(queue.name, members, then=topic, then_payload=follow_up)
+        for member, job in zip(self.members, join.jobs, strict=True):
+            member._warn_of_reused_id(job)
+        return join.follow_up
 
     def _retry_members(self, members: list[_core.NewEvent]) -> None:
         """Submits the members that are missing, and retries or resumes those that have failed."""

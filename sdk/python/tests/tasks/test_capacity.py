@@ -232,9 +232,10 @@ def test_a_reused_id_with_other_arguments_is_reported(lab, caplog):
     def submit(seconds):
         lab.plain.options(job_id="call").submit(seconds)
         lab.plain.options(job_id="join").join([lab.tag.call(seconds)]).submit()
+        lab.plain.join([lab.tag.options(job_id="member").call(seconds)]).submit()
         return caplog.text.count("which has other arguments")
 
-    assert [submit(1.0), submit(1.0), submit(2.0)] == [0, 0, 2]
+    assert [submit(1.0), submit(1.0), submit(2.0)] == [0, 0, 3]
 
 
 @pytest.mark.parametrize("seed", range(20))
