@@ -75,7 +75,7 @@ class StopHandlers:
         `total_before` is the value of `total` before the operator was opened. A signal that another operator has
         handled since then stops this one too.
         """
-        self._uninstall()
+        self._uninstall(keeps_catching=bool(self._shutdowns))
         self._shutdowns.append(shutdown)
         self.count = 0
         try:
@@ -86,7 +86,7 @@ class StopHandlers:
         finally:
             # The list is empty in a child forked inside the block.
             if shutdown in self._shutdowns:
-                self._uninstall()
+                self._uninstall(keeps_catching=len(self._shutdowns) > 1)
                 self._shutdowns.remove(shutdown)
                 self._install()
 
@@ -99,6 +99,7 @@ class StopHandlers:
             return
         first = self._shutdowns[0]
         handlers = {number: signal.getsignal(number) for number in STOP_SIGNALS}
+        handlers |= {number: self._replaced[number] for number, handler in handlers.items() if handler == self._handle}
         first.exit_on([number for number, handler in handlers.items() if _is_default(number, handler)])
         self._wakeup = first.fileno()
         if (previous := signal.set_wakeup_fd(self._wakeup, warn_on_full_buffer=False)) != -1:
@@ -111,10 +112,13 @@ class StopHandlers:
                 self._replaced[number] = handler
                 signal.signal(number, self._handle)
 
-    def _uninstall(self) -> None:
-        """Restores what the application has not replaced in the meantime."""
+    def _uninstall(self, *, keeps_catching: bool = False) -> None:
+        """Restores what the application has not replaced in the meantime.
+
+        With `keeps_catching`, default actions stay replaced: another operator runs, and a signal must not kill it.
+        """
         for number, handler in self._replaced.items():
-            if signal.getsignal(number) == self._handle:
+            if signal.getsignal(number) == self._handle and not (keeps_catching and _is_default(number, handler)):
                 signal.signal(number, handler)
         # Python restores the default action, since it does not know of the handlers in Rust.
         _core.silence_on_signals()

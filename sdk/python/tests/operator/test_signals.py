@@ -99,6 +99,28 @@ def test_signal_drains_the_operator_and_handlers_are_restored(
     assert job.result(timeout=30).json() == {"done": True}
 
 
+def test_sigterm_stays_caught_while_a_second_operator_starts_and_stops(script: Start, jobs: str) -> None:
+    program = """
+plain, defaults = signal.signal, []
+def record(number, handler):
+    defaults.extend([number] if (number, handler) == (signal.SIGTERM, signal.SIG_DFL) else [])
+    return plain(number, handler)
+signal.signal = record
+
+async def main():
+    first, second, ready = await async_operator(), await async_operator(), asyncio.Event()
+    running = asyncio.create_task(first.run_forever(signals=True, on_ready=ready.set))
+    await ready.wait()
+    await second.run_forever(signals=True, on_ready=second.stop)
+    print(len(defaults))
+    first.stop()
+    await running
+    print(len(defaults))
+asyncio.run(main())
+"""
+    assert script(PRELUDE + program, jobs).communicate(timeout=30) == ("0\n1\n", "")
+
+
 def test_a_background_task_leaves_signals_to_the_application(script: Start, bus: BusClient, jobs: str) -> None:
     program = f"""
 async def main():
