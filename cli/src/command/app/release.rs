@@ -28,7 +28,7 @@ pub struct ReleaseArgs {
     /// TOML file of rules, scores, sample and canary [default: arqon-release.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Replay anew, and release the version even if it was rolled back or replaced
+    /// Replay again, and release the version even if it was rolled back or replaced
     #[arg(long)]
     retry: bool,
     /// Require a worker on this queue; repeatable. A first release needs it for each queue that is not a Python task

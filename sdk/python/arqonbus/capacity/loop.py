@@ -32,7 +32,7 @@ _granted: ContextVar[Claim] = ContextVar("arqonbus_claim")
 
 
 class SharingLoop(WorkerLoop):
-    """Its threads block. One of them at a time has a place in the line."""
+    """Its threads block. One of them at a time has a waiting claim."""
 
     def __init__(self, bus: object, run: Run, routes: Routes, worker: _core.Worker, share: Share) -> None:
         super().__init__(bus, run, routes, worker)

@@ -90,7 +90,7 @@ class Member:
             pass
 
     def renew(self, claim_id: str, *, is_tentative: bool) -> None:
-        """Keeps a waiting claim in the line, and removes those of dead processes."""
+        """Keeps a waiting claim in the wait list, and removes those of dead processes."""
         with self._claims(checks_members=True) as claims:
             if not self._pool.fifo(self.name).exists():
                 problem = f"the pool {self._pool.directory} was deleted while in use; its devices may be overbooked"
@@ -98,7 +98,7 @@ class Member:
             claims[:] = [replace(it, is_tentative=is_tentative) if it.id == claim_id else it for it in claims]
 
     def claim(self, share: Share, short_seconds: float, *, is_tentative: bool) -> str:
-        """Joins the line, and returns the claim's id."""
+        """Joins the wait list, and returns the claim's id."""
         limits = {name: self.capacity.limits[name] for name in share.uses}
         claim_id = f"{self.name}-{next(self._numbers)}"
         claim = Claim(claim_id, self.name, share.topic, share.uses, limits, short_seconds, is_tentative, seen_at=0.0)
@@ -124,7 +124,7 @@ class Member:
             claims[:] = [replace(claim, awaits=topic) if claim.id == claim_id else claim for claim in claims]
             stalled = [claim for claim in claims if claim.awaits]
             waiting = [claim for claim in claims if claim.granted_at is None and not claim.is_tentative]
-            # A claim ahead in the line also blocks those behind it.
+            # An earlier claim also blocks those behind it.
             blocked = {name for claim in waiting if claim.shortages(stalled) for name in claim.uses}
             return [name for claim in waiting if claim.topic == topic for name in claim.lacks if name in blocked]
 
