@@ -26,4 +26,9 @@ impl PolicyEngine for Overseer {
         let evaluator = self.0.clone();
         Box::pin(async move { evaluator.check(policy).await })
     }
+
+    fn preload(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, ()> {
+        let evaluator = self.0.clone();
+        Box::pin(async move { evaluator.preload(policy).await })
+    }
 }

@@ -4,6 +4,9 @@ use crate::{limits, wire};
 
 const SCHEMA_RULE: &str = ", or does not end in a version, as in arqonbus.nvm.job.v1";
 
+/// The field of a `POLICY_BLOCKED` error for a batch whose evaluation took too long. Its events may be resent in parts.
+pub const POLICY_TIME_FIELD: &str = "record_count";
+
 /// Error decoding bytes from disk or the network.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {

@@ -67,7 +67,7 @@ pub use batches::stamp::{
     may_have_causes,
 };
 pub use batches::timestamps::{BatchTimestamps, NO_TIMESTAMP};
-pub use error::{DecodeError, code_name};
+pub use error::{DecodeError, POLICY_TIME_FIELD, code_name};
 pub use format::{FORMAT_NEWEST, Feature, aliases::*};
 pub use ids::{GroupId, NodeId, Offset, PartitionId, RaftIndex, ReplicaId, Term, partition_of};
 pub use jobs::artifact::{
@@ -87,7 +87,7 @@ pub use jobs::labels::{
     LARGE_PAYLOAD_LABEL, SCHEMA_LABEL_PREFIX, check_label, declared_schemas, handles_schema, labels_in,
 };
 #[cfg(feature = "server")]
-pub use jobs::lease::{LEASE_KEY_SIZE, LeaseKey, LeaseRejected};
+pub use jobs::lease::{LEASE_KEY_SIZE, LeaseKey, LeaseRejected, LeasedJob};
 pub use jobs::operator;
 pub use jobs::outcome::{OUTCOME_HEADER, Outcome, failure_payload, payload_error};
 pub use jobs::stop::{ALL_RIGS, check_stop_name};

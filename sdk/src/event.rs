@@ -343,6 +343,7 @@ pub(crate) struct Events {
     causes: Option<Box<StampIndex>>,
     /// The previous event's schema, reused because events of one batch usually share it.
     schema: Arc<str>,
+    copies: bool,
 }
 
 impl Events {
@@ -368,7 +369,13 @@ impl Events {
             base_sequence: header.base_sequence,
             causes,
             schema: Arc::default(),
+            copies: false,
         })
+    }
+
+    /// Copies each payload and key out of the receive buffer, which a caller who keeps one event would otherwise keep too.
+    pub(crate) fn copying(self) -> Self {
+        Self { copies: true, ..self }
     }
 
     pub(crate) fn origin(&self) -> &Origin {
@@ -384,6 +391,7 @@ impl Events {
     ///
     /// # Errors
     /// A record is malformed.
+    #[inline]
     pub(crate) fn next(&mut self, mut wants: impl FnMut(u64) -> bool) -> Result<Option<Event>, DecodeError> {
         while self.next < self.end {
             let offset = self.next;
@@ -399,7 +407,11 @@ impl Events {
     fn event(&mut self, offset: u64) -> Result<Event, DecodeError> {
         let missing = DecodeError::Truncated { what: "record", need: 1, have: 0 };
         let (record, bytes) = self.records.read()?.ok_or(missing)?;
-        let slice = |part: &[u8]| if part.is_empty() { Bytes::new() } else { bytes.slice_ref(part) };
+        let slice = |part: &[u8]| match part {
+            [] => Bytes::new(),
+            _ if self.copies => Bytes::copy_from_slice(part),
+            _ => bytes.slice_ref(part),
+        };
         if *self.schema != *record.schema {
             self.schema = record.schema.into();
         }

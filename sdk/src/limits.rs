@@ -29,6 +29,9 @@ pub const POOLED_BUFFER_COUNT_MAX: usize = 8;
 pub const POOLED_BUFFER_SIZE_MAX: usize = 2 << 20;
 /// In-flight depth per partition up to which batches skip the linger: one is being fsynced while the next is sent.
 pub const EAGER_DEPTH: usize = 2;
+/// After a batch of this many events or results, the next one is sent early only if none is in flight. Their sender is busy,
+/// and gains more from larger batches than from a shorter wait.
+pub const BULK_COUNT: usize = 8;
 /// In-flight batches per producer above which all further batches linger.
 pub const EAGER_COUNT_MAX: usize = 5;
 /// In-flight batches per producer from which a batch that is not full may wait beyond its linger.

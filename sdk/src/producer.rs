@@ -18,7 +18,7 @@ mod congestion;
 mod dedup;
 pub(crate) mod delivery;
 mod id_window;
-mod in_flight;
+pub(crate) mod in_flight;
 pub(crate) mod lane;
 mod layout;
 mod pipeline;
@@ -278,22 +278,25 @@ impl Producer {
     /// # Errors
     /// [`SendError`], containing the event, if it exceeds a limit or the producer is closed. A job with options such as
     /// [`NewEvent::delay`] is rejected with `UPGRADE_UNFINISHED` while a server might still ignore them.
-    pub async fn send(&self, event: NewEvent) -> Result<Delivery, SendError> {
-        if let Err(error) = JobScope::require_effects("publish events or submit jobs") {
-            return Err(SendError { error, event: Box::new(event) });
+    pub async fn send(&self, mut event: NewEvent) -> Result<Delivery, SendError> {
+        self.send_in_place(&mut event).await.map_err(|error| SendError { error, event: Box::new(event) })
+    }
+
+    /// Borrows the event, so that the futures of its callers hold it only once.
+    async fn send_in_place(&self, event: &mut NewEvent) -> Result<Delivery, Error> {
+        JobScope::require_effects("publish events or submit jobs")?;
+        if self.takes_jobs() {
+            let pin = VersionPin::current();
+            if pin.app_version().is_some() {
+                *event = pin.apply(std::mem::take(event));
+            }
+            if let Some(parent) = Parent::current() {
+                *event = std::mem::take(event).parent(&parent);
+            }
         }
-        let event = if self.takes_jobs() { VersionPin::current().apply(event) } else { event };
-        let event = match self.takes_jobs().then(Parent::current).flatten() {
-            Some(parent) => event.parent(&parent),
-            None => event,
-        };
-        let queued = match event.payload.len() > PAYLOAD_SIZE_MAX {
+        match event.payload.len() > PAYLOAD_SIZE_MAX {
             true => Box::pin(async { self.queue(&self.with_payload_stored(event.clone()).await?).await }).await,
-            false => self.queue(&event).await,
-        };
-        match queued {
-            Ok(delivery) => Ok(delivery),
-            Err(error) => Err(SendError { error, event: Box::new(event) }),
+            false => self.queue(event).await,
         }
     }
 
@@ -420,19 +423,23 @@ impl Producer {
     /// # Errors
     /// The errors of [`Producer::send`], or the server's. `UNKNOWN_OUTCOME` if the request times out and the event may
     /// or may not have been written; the producer then keeps retrying.
-    pub async fn publish(&self, event: NewEvent) -> Result<Receipt, Error> {
-        self.send(event).await?.await
+    pub async fn publish(&self, mut event: NewEvent) -> Result<Receipt, Error> {
+        let delivery = self.send_in_place(&mut event).await?;
+        drop(event);
+        delivery.await
     }
 
     /// Like [`Producer::publish`], for a job. Returns a handle to await, inspect or cancel it.
     ///
     /// # Errors
     /// Same as [`Producer::publish`]. [`Error::Invalid`] if the topic is not a jobs topic; nothing is written then.
-    pub async fn submit(&self, job: NewEvent) -> Result<JobHandle, Error> {
+    pub async fn submit(&self, mut job: NewEvent) -> Result<JobHandle, Error> {
         if !self.takes_jobs() {
             return Err(Error::invalid("topic", format!("{} is not a jobs topic", self.shared().topic)));
         }
-        let Receipt { topic, partition, offset, time_ms, .. } = self.publish(job).await?;
+        let delivery = self.send_in_place(&mut job).await?;
+        drop(job);
+        let Receipt { topic, partition, offset, time_ms, .. } = delivery.await?;
         Ok(JobHandle::new(self.inner.router.clone(), self.inner.results.clone(), topic, partition, offset, time_ms))
     }
 

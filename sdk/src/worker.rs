@@ -21,6 +21,7 @@ mod pace;
 mod poller;
 pub(crate) mod pulse;
 pub(crate) mod reporter;
+mod result_queue;
 mod result_writer;
 mod second_group;
 mod settlement;
@@ -55,6 +56,7 @@ use self::{
     pace::Pace,
     poller::Poller,
     reporter::Destination,
+    result_writer::ResultWriter,
     second_group::{DEFAULT_GROUP, SecondGroup},
     settlement::{SettleRequest, Settlement, settle},
     shared::Shared,
@@ -128,7 +130,6 @@ impl Worker {
         let router = session.router.clone();
         let queue = Arc::new(QueueName { topic: description.topic.clone(), group: options.group.clone() });
         let (settlements, settle_queue) = mpsc::unbounded_channel();
-        let (results, result_queue) = mpsc::unbounded_channel();
         let slots = Slots::new(options.parallelism);
         let (watched, watch_queue) = mpsc::unbounded_channel();
         let leases = Arc::default();
@@ -158,7 +159,7 @@ impl Worker {
             leases,
             slots: slots.free().clone(),
             settlements,
-            results,
+            results: Arc::default(),
             isolation: Arc::new(Isolation::new(router.suspect_slot.clone())),
             second_group: SecondGroup::new(&queue.topic, &queue.group),
             idle_limits: Default::default(),
@@ -179,7 +180,7 @@ impl Worker {
         let name = options.worker.clone();
         let leases = Arc::downgrade(&shared.leases);
         tokio::spawn(cancellations::watch(router.clone(), queue.clone(), name, leases, watch_queue));
-        tokio::spawn(result_writer::write(session, Arc::downgrade(&shared), result_queue));
+        tokio::spawn(ResultWriter(shared.results.clone()).run(session, Arc::downgrade(&shared)));
         tokio::spawn(settle(router.clone(), queue.clone(), Arc::downgrade(slots.free()), settle_queue));
         tokio::spawn(renew(router, queue, Arc::downgrade(&shared.leases), options.lease, renewal_pause));
         let (stop, stopped) = watch::channel(false);
@@ -292,7 +293,8 @@ impl Worker {
         let now = Instant::now();
         self.pace.delivered(1, now);
         self.withheld_since = None;
-        Ok(self.ready.pop_front().map(|job| job.delivered(now)))
+        self.ready.front_mut().into_iter().for_each(|job| job.mark_delivered(now));
+        Ok(self.ready.pop_front())
     }
 
     /// Like [`Worker::next`], but returns the available jobs, between 1 and `count_max`. Combined with
@@ -362,7 +364,10 @@ impl Worker {
         let now = Instant::now();
         self.pace.delivered(count, now);
         self.withheld_since = None;
-        let jobs: Vec<_> = self.ready.drain(..count).map(|job| job.delivered(now)).collect();
+        let is_all = count == self.ready.len();
+        let mut jobs: Vec<_> =
+            if is_all { std::mem::take(&mut self.ready).into() } else { self.ready.drain(..count).collect() };
+        jobs.iter_mut().for_each(|job| job.mark_delivered(now));
         (!jobs.is_empty()).then_some(jobs)
     }
 

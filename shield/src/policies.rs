@@ -30,7 +30,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The policies known to this Shield.
 #[derive(Default)]
 pub(crate) struct Policies {
-    evaluator: Evaluator,
+    evaluator: Arc<Evaluator>,
     by_tenant: RwLock<HashMap<String, Arc<TenantPolicies>>>,
     verdicts: Mutex<HashMap<String, VerdictSums>>,
     reports: Notify,
@@ -78,6 +78,11 @@ impl Policies {
         Ok(bytes.freeze())
     }
 
+    /// Whether [`Self::evaluate`] would run a policy.
+    pub(crate) fn applies_to(&self, tenant: &str, topic: &str) -> bool {
+        self.policy_for(tenant, topic).is_some()
+    }
+
     fn policy_for(&self, tenant: &str, topic: &str) -> Option<Arc<PolicyState>> {
         let tenant_policies = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner).get(tenant)?.clone();
         tenant_policies.policies.get(&closest(&tenant_policies.bindings, topic)?.policy).cloned()
@@ -118,6 +123,7 @@ impl Policies {
         for binding in update.bindings.into_iter().filter(|binding| !binding.shadow) {
             by_tenant.entry(binding.tenant.clone()).or_default().bindings.push(binding);
         }
+        let mut fetched = Vec::new();
         for listed in update.policies {
             let Some(tenant_policies) = by_tenant.get_mut(&listed.tenant) else { continue };
             if !tenant_policies.bindings.iter().any(|binding| binding.policy == listed.name) {
@@ -130,13 +136,21 @@ impl Policies {
                     let (Body::Policy(policy), _) = client.request(Body::FetchPolicy(fetch), Vec::new()).await? else {
                         continue;
                     };
-                    Arc::new(policy)
+                    let policy = Arc::new(policy);
+                    fetched.push(policy.clone());
+                    policy
                 }
             };
             tenant_policies.policies.insert(listed.name, policy);
         }
         let by_tenant = by_tenant.into_iter().map(|(tenant, policies)| (tenant, Arc::new(policies))).collect();
         *self.by_tenant.write().unwrap_or_else(PoisonError::into_inner) = by_tenant;
+        let evaluator = self.evaluator.clone();
+        tokio::spawn(async move {
+            for policy in fetched {
+                evaluator.preload(policy).await;
+            }
+        });
         Ok(update.version)
     }
 

@@ -6,6 +6,7 @@
 //! the background, so they do not block other requests.
 
 mod workers;
+mod writes;
 
 use std::{
     sync::Arc,
@@ -58,6 +59,7 @@ pub(crate) struct Requests {
     polls: JoinSet<()>,
     poll_permits: Arc<Semaphore>,
     polls_size: Arc<Semaphore>,
+    writes: writes::WriteOrder,
     watches: Arc<Watches>,
     /// Watches last indefinitely, so they do not count as long polls.
     watches_size: Arc<Semaphore>,
@@ -126,6 +128,7 @@ impl Requests {
         Ok(Self {
             poll_permits: Arc::new(Semaphore::new(responder.shared.config.limits.requests)),
             polls_size: Arc::new(Semaphore::new(responder.shared.config.limits.receive_size)),
+            writes: Default::default(),
             watches: Arc::default(),
             watches_size: Arc::new(Semaphore::new(responder.shared.config.limits.receive_size)),
             responder,
@@ -157,7 +160,7 @@ impl Requests {
         }
     }
 
-    /// Accepts a request. Writes are queued in order before this returns; other requests run concurrently. Returns
+    /// Accepts a request. Writes are forwarded in the order of these calls; other requests run concurrently. Returns
     /// false if the client has disconnected.
     pub(crate) async fn handle(
         &mut self,
@@ -304,51 +307,6 @@ impl Requests {
             return Err(error(ErrorCode::ValidationError, text, "body"));
         }
         Ok(())
-    }
-
-    /// `rest` has the other parts of a `Complete` request.
-    async fn handle_produce(
-        &mut self,
-        pending: PendingRequest,
-        mut produce: wire::Produce,
-        rest: Option<Box<wire::Complete>>,
-        batch: Bytes,
-        memory: Option<OwnedSemaphorePermit>,
-    ) -> bool {
-        let Some(memory) = memory.or_else(|| self.responder.shared.memory.reserve_batch(batch.len())) else {
-            let rejection = overloaded("the Shield is out of memory for batches; retry later".to_owned());
-            return self.responder.respond(pending, Err(rejection)).await;
-        };
-        let size = batch.len().min(self.responder.shared.config.limits.receive_size) as u32;
-        let Ok(received) = self.received.clone().acquire_many_owned(size).await else { return false };
-        let responder = self.responder.clone();
-        // Never trust a client's claim that a policy was applied.
-        produce.judged_by.clear();
-        let batch = match responder.shared.policies.evaluate(&self.session.tenant, &mut produce, batch).await {
-            Ok(batch) => batch,
-            Err(blocked) => return self.responder.respond(pending, Err(blocked)).await,
-        };
-        if let Some(mut request) = rest {
-            request.produce = Some(produce);
-            self.tasks.spawn(async move {
-                let response = responder.client.request(Body::Complete(request), vec![batch]).await;
-                drop((received, memory));
-                responder.respond(pending, response.map_err(|error| to_wire(&error))).await;
-            });
-            return true;
-        }
-        match responder.client.relay(produce, batch).await {
-            Ok(submitted) => {
-                self.tasks.spawn(async move {
-                    let outcome = submitted.outcome().await;
-                    drop((received, memory));
-                    let response = outcome.map(|produced| (Body::Produced(produced), Bytes::new()));
-                    responder.respond(pending, response.map_err(|error| to_wire(&error))).await;
-                });
-                true
-            }
-            Err(error) => self.responder.respond(pending, Err(to_wire(&error))).await,
-        }
     }
 }
 

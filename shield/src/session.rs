@@ -183,7 +183,10 @@ impl Reader {
                     requests.finish().await;
                     return Err(End::Close(close));
                 }
-                Err(end) => return Err(end),
+                Err(end) => {
+                    requests.forward_writes().await;
+                    return Err(end);
+                }
             };
             let Some(body) = frame.body else {
                 let rejection =

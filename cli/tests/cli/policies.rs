@@ -77,3 +77,21 @@ fn a_bound_policy_blocks_events_and_can_be_backtested() {
     succeed(&mut cluster.arqon(&["overseer", "remove", "storage"]), b"");
     succeed(&mut cluster.arqon(&["publish", "files"]), large);
 }
+
+#[test]
+fn a_shield_keeps_the_order_of_batches_that_it_evaluates_concurrently() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    succeed(&mut cluster.arqon(&["topic", "create", "files"]), b"");
+    succeed(&mut cluster.arqon(&["overseer", "add", STORAGE, "--input", "payload"]), b"");
+    succeed(&mut cluster.arqon(&["overseer", "bind", "storage", "files"]), b"");
+    let is_allowed = |number: &u64| number % 400 != 7;
+    let line = |number| json!({"bucket": "notes", "size": if is_allowed(&number) { 1 } else { 99 }, "number": number});
+    let lines: Vec<String> = (0..2_000).map(|number| line(number).to_string()).collect();
+    let shield = cluster.text("shield");
+    let mut publish = cluster.arqon(&["publish", "files", "--batch-size", "2KiB", "--server", &shield]);
+    let error = String::from_utf8(run(&mut publish, lines.join("\n").as_bytes()).stderr).unwrap();
+    assert!(error.contains("1995 published"), "{error}");
+    let stored = documents(&mut cluster.arqon(&["consume", "files", "--from", "earliest", "--limit", "1995"]), b"");
+    assert_eq!(stored, (0..2_000).filter(is_allowed).map(line).collect::<Vec<_>>());
+}

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Batch, BatchBuilder, Compression, DecodeError, RecordLimit,
+    Batch, BatchBuilder, Compression, DecodeError, POLICY_TIME_FIELD, RecordLimit,
     batches::zstandard::{compress, decompress},
     limits::POLICY_MODULE_SIZE_MAX,
     records,
@@ -75,6 +75,8 @@ pub struct BatchVerdict {
     pub unevaluated: Option<String>,
     /// Evaluation was deferred. None of the batch may be written, and it can be retried unchanged.
     pub is_deferred: bool,
+    /// It was not evaluated because it has too many events for the time limit.
+    pub is_too_slow: bool,
     /// The batch with the payloads that the policy has changed, if it has changed any.
     pub batch: Option<Batch>,
     /// The events that may not be written, in order.
@@ -145,7 +147,7 @@ impl BatchVerdict {
         Some(wire::Error {
             code: ErrorCode::PolicyBlocked.into(),
             message,
-            field: "payload".to_owned(),
+            field: if self.is_too_slow { POLICY_TIME_FIELD } else { "payload" }.to_owned(),
             blocked: self.blocked.clone(),
             ..Default::default()
         })

@@ -138,11 +138,20 @@ pub fn cause_offsets(mut bytes: &[u8]) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || {
         loop {
             if let Field::Stamp(stamp) = Field::take(&mut bytes)? {
-                let stamp = Stamp::decode(stamp).ok()?;
+                let stamp = CauseOffsets::decode(stamp).ok()?;
                 return Some(stamp.first.unwrap_or(stamp.offset));
             }
         }
     })
+}
+
+/// Two fields of [`Stamp`], which is a large structure.
+#[derive(Message)]
+struct CauseOffsets {
+    #[prost(uint64, tag = "2")]
+    offset: u64,
+    #[prost(uint64, optional, tag = "5")]
+    first: Option<u64>,
 }
 
 /// A field of [`Stamps`], not decoded.

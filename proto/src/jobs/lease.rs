@@ -7,7 +7,10 @@
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
-use prost::Message;
+use prost::{
+    Message,
+    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
+};
 use ring::hmac;
 
 use crate::wire::LeaseClaims;
@@ -16,6 +19,22 @@ use crate::wire::LeaseClaims;
 pub const LEASE_KEY_SIZE: usize = 32;
 const MAC_SIZE: usize = 16;
 const CLAIMS_AT: usize = 4 + MAC_SIZE;
+
+/// Numbers of the fields of [`LeaseClaims`] that name the job.
+const OFFSET_TAG: u32 = 4;
+const ATTEMPT_TAG: u32 = 6;
+const FIRST_TAG: u32 = 16;
+
+/// The claims in which the tokens of one grant differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeasedJob {
+    /// The offset that the job was delivered from.
+    pub offset: u64,
+    /// The attempt.
+    pub attempt: u32,
+    /// Its original offset, if that is another.
+    pub first: Option<u64>,
+}
 
 /// One of the cluster's replicated keys.
 #[derive(Clone)]
@@ -80,15 +99,19 @@ impl LeaseKey {
     /// # Errors
     /// [`LeaseRejected`].
     pub fn verify(keys: &[Self], token: &[u8]) -> Result<LeaseClaims, LeaseRejected> {
-        let mut claims = LeaseClaims::default();
-        Self::verify_into(keys, token, &mut claims).map(|()| claims)
+        LeaseClaims::decode(Self::signed_claims(keys, token)?).map_err(|_| LeaseRejected::Malformed)
     }
 
-    /// Like [`Self::verify`], but reuses the memory of `out`.
+    /// Like [`Self::verify`], but decodes only the job. The other claims replace the contents of `shared`, still encoded,
+    /// so that the tokens of one grant can be recognized without decoding each.
     ///
     /// # Errors
     /// [`LeaseRejected`].
-    pub fn verify_into(keys: &[Self], token: &[u8], out: &mut LeaseClaims) -> Result<(), LeaseRejected> {
+    pub fn verify_job(keys: &[Self], token: &[u8], shared: &mut Vec<u8>) -> Result<LeasedJob, LeaseRejected> {
+        split_claims(Self::signed_claims(keys, token)?, shared).map_err(|_| LeaseRejected::Malformed)
+    }
+
+    fn signed_claims<'a>(keys: &[Self], token: &'a [u8]) -> Result<&'a [u8], LeaseRejected> {
         if token.len() < CLAIMS_AT {
             return Err(LeaseRejected::Malformed);
         }
@@ -102,9 +125,26 @@ impl LeaseKey {
         if std::hint::black_box(difference) != 0 {
             return Err(LeaseRejected::Signature);
         }
-        out.clear();
-        out.merge(claims).map_err(|_| LeaseRejected::Malformed)
+        Ok(claims)
     }
+}
+
+fn split_claims(mut claims: &[u8], shared: &mut Vec<u8>) -> Result<LeasedJob, prost::DecodeError> {
+    let mut job = LeasedJob::default();
+    shared.clear();
+    while !claims.is_empty() {
+        let field = claims;
+        match decode_key(&mut claims)? {
+            (OFFSET_TAG, WireType::Varint) => job.offset = decode_varint(&mut claims)?,
+            (ATTEMPT_TAG, WireType::Varint) => job.attempt = decode_varint(&mut claims)? as u32,
+            (FIRST_TAG, WireType::Varint) => job.first = Some(decode_varint(&mut claims)?),
+            (tag, kind) => {
+                skip_field(kind, tag, &mut claims, DecodeContext::default())?;
+                shared.extend_from_slice(&field[..field.len() - claims.len()]);
+            }
+        }
+    }
+    Ok(job)
 }
 
 #[cfg(test)]
@@ -127,5 +167,19 @@ mod tests {
         }
         assert_eq!(LeaseKey::verify(&keys[..1], &token), Err(LeaseRejected::UnknownKey(2)));
         assert_eq!(LeaseKey::verify(&keys, &token[..10]), Err(LeaseRejected::Malformed));
+    }
+
+    #[test]
+    fn the_job_and_the_shared_claims_add_up_to_the_claims() {
+        let keys = [LeaseKey::new(1, &[7; LEASE_KEY_SIZE])];
+        let grant = LeaseClaims { topic: "a.jobs".into(), hops: 2, log_time_ms: 9, ..Default::default() };
+        let token = keys[0].sign(&LeaseClaims { offset: 300, attempt: 3, first: Some(0), ..grant.clone() });
+        let mut shared = vec![1, 2, 3];
+        let job = LeaseKey::verify_job(&keys, &token, &mut shared).unwrap();
+        assert_eq!(job, LeasedJob { offset: 300, attempt: 3, first: Some(0) });
+        assert_eq!(LeaseClaims::decode(&shared[..]).unwrap(), grant);
+        let mut forged = token.to_vec();
+        *forged.last_mut().unwrap() ^= 1;
+        assert_eq!(LeaseKey::verify_job(&keys, &forged, &mut shared), Err(LeaseRejected::Signature));
     }
 }

@@ -9,6 +9,10 @@ import type { Produced } from "./wire.js";
 /** Maximum size of a frame, excluding its batch. */
 const FRAME_OVERHEAD = 512;
 const BACKOFF_MS = [100, 3_000] as const;
+/** A policy refuses a batch only after its whole time limit, so the batch is split into many parts at once. */
+const POLICY_PART_COUNT = 16;
+/** Later batches are no larger than those parts, until this long after the last refusal. */
+const POLICY_LIMIT_MS = 600_000;
 
 /** An event to publish. */
 export interface Entry {
@@ -92,6 +96,8 @@ export class Pipeline {
   private isSuperseded = false;
   private isPaused = false;
   private isScheduled = false;
+  /** The most events that the topic's policy is expected to evaluate within its time limit. */
+  private policyLimit: { count: number; until: number } | undefined;
   private readonly backoff = new Backoff(...BACKOFF_MS);
 
   constructor(
@@ -240,7 +246,8 @@ export class Pipeline {
   private gather({ frameSizeMax, batchLimit }: Connection): Batch | undefined {
     const entries: Entry[] = [];
     const sizeMax = Math.min(BATCH_SIZE, frameSizeMax - FRAME_OVERHEAD, batchLimit?.bytes ?? Infinity);
-    const countMax = Math.min(BATCH_EVENT_COUNT_MAX, batchLimit?.events ?? Infinity);
+    if (this.policyLimit && this.policyLimit.until <= performance.now()) this.policyLimit = undefined;
+    const countMax = Math.min(this.policyLimit?.count ?? BATCH_EVENT_COUNT_MAX, batchLimit?.events ?? Infinity);
     let [size, takenCount] = [0, 0];
     for (const entry of this.waiting) {
       size += entry.record.length;
@@ -341,7 +348,12 @@ export class Pipeline {
       this.batches.splice(index, 1, ...(rest.length > 0 ? [newBatch(rest)] : []));
       this.leaveGap(index);
     } else if (batch.entries.length > 1 && isOfOneEvent(error)) {
-      this.batches.splice(index, 1, ...halves(batch));
+      this.batches.splice(index, 1, ...split(batch, Math.ceil(batch.entries.length / 2)));
+      this.halt();
+    } else if (batch.entries.length > 1 && error.code === "POLICY_BLOCKED" && error.field === "record_count") {
+      const count = Math.min(Math.ceil(batch.entries.length / POLICY_PART_COUNT), this.policyLimit?.count ?? Infinity);
+      this.policyLimit = { count, until: performance.now() + POLICY_LIMIT_MS };
+      this.batches = this.batches.flatMap((other) => (other.isSent || other.isWritten ? other : split(other, count)));
       this.halt();
     } else {
       this.failBatch(batch, error);
@@ -393,14 +405,14 @@ function withoutBlocked({ entries }: Batch, { code, message, blocked }: BusError
   return entries.filter((_, index) => !reasons.has(index));
 }
 
-/** Splits a batch to find the invalid event. The sequence numbers are kept, so duplicates are still detected. */
-function halves(batch: Batch): Batch[] {
-  const middle = batch.entries.length >> 1;
-  const [first, second] = [batch.entries.slice(0, middle), batch.entries.slice(middle)];
-  return [
-    { ...batch, entries: first },
-    { ...batch, entries: second, sequence: batch.sequence === undefined ? undefined : batch.sequence + middle },
-  ];
+/** Splits a batch into parts of `count` events. The sequence numbers are kept, so duplicates are still detected. */
+function split(batch: Batch, count: number): Batch[] {
+  const parts: Batch[] = [];
+  for (let start = 0; start < batch.entries.length; start += count) {
+    const sequence = batch.sequence === undefined ? undefined : batch.sequence + start;
+    parts.push({ ...batch, entries: batch.entries.slice(start, start + count), sequence });
+  }
+  return parts;
 }
 
 /** The offset of a batch that is a duplicate in its entirety. */

@@ -66,10 +66,11 @@ function rejection(
   code: RejectionCode,
   duplicates: { sequence: number; offset: number | undefined }[] = [],
   logStart = 0,
+  field = "",
 ): Body {
   const rest = {
     message: "injected fault",
-    field: "",
+    field,
     retryAfterMs: 0,
     logStart,
     blocked: [],
@@ -97,6 +98,8 @@ export class Broker {
   readonly tokens = new Set<string>();
   cuts = 0;
   messageSizeMax = 0;
+  /** A policy is too slow for a batch with more events. */
+  policyCountMax = Infinity;
   /** Only fetches see it, as if retention had run just after every lookup. */
   logStart = 0;
   /** How long a connection to each host takes to open. */
@@ -158,6 +161,8 @@ export class Broker {
     const chance = this.random();
     if (chance < this.faultRate / 3) return rejection("OVERLOADED");
     if (new TextDecoder().decode(batch).includes(BAD_SCHEMA)) return rejection("VALIDATION_ERROR");
+    const count = new DataView(batch.buffer, batch.byteOffset).getUint32(20, true);
+    if (count > this.policyCountMax) return rejection("POLICY_BLOCKED", [], 0, "record_count");
     const answer = this.partitions[partition].produce(batch, partitionCount, this.partitions.length);
     return chance < this.faultRate ? rejection("UNKNOWN_OUTCOME") : answer;
   }

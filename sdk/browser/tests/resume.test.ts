@@ -16,16 +16,20 @@ describe("each event is delivered once and in order despite lost connections", (
     test(`RESUME_FIRST=${seed}`, () => simulate(seed));
   }
   test("also if an event is rejected while an earlier batch is unconfirmed", () => simulate(34));
+  for (const seed of [1, 2, 3]) {
+    test(`also if a policy is too slow for large batches, seed ${seed}`, () => simulate(seed, 20));
+  }
 });
 
 /** Runs on a simulated clock with seeded backoff, so that a seed repeats its run exactly. */
-async function simulate(seed: number): Promise<void> {
+async function simulate(seed: number, policyCountMax = Infinity): Promise<void> {
   const clock = install({ now: 1, toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date"] });
   // Timers fire late on a busy device, and only once a second in a background tab.
   const [precise, resolutionMs] = [setTimeout, [1, 50, 100, 300, 1_000][seed % 5]];
   globalThis.setTimeout = ((act: () => void, ms = 0) =>
     precise(act, ms + resolutionMs - ((clock.now + Math.floor(ms)) % resolutionMs))) as typeof setTimeout;
   const broker = new Broker((Math.random = randomFrom(seed)), 1 + (seed % 3));
+  broker.policyCountMax = policyCountMax;
   const client = connect({
     url: "ws://bus.example.com",
     getToken: () => "a.b.c",

@@ -607,7 +607,7 @@ class ResultPublisher:
     ) -> ResultPublisher: ...
     def flush(self) -> None:
         """Sends the results of `JobResult.conclude` without waiting for more."""
-    def begin(self, job: Job, job_id: str, is_batched: bool) -> JobResult:
+    def begin(self, job: Job, job_id: str | None, is_batched: bool) -> JobResult:
         """Marks the start of the job's handler. `job_id` is JSON. A timeout requeues a job that `is_batched`."""
 
 @final

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, cast, overload
+from uuid import UUID
 
 from . import _core, arrays, compat, typed, values
 from .call_log import CallLog
@@ -137,17 +138,15 @@ def _finite(members: dict[str, Any]) -> Any:
 DECODER = json.JSONDecoder(parse_constant=_reject_constant)
 
 
-def job_id_of(event: _core.Event, payload: dict[str, Any]) -> str | int | float:
-    """The `job_id` of the payload if it is text or a number, else the submitted id, else that of the event."""
+def given_id_of(event: _core.Event, payload: dict[str, Any]) -> str | int | float | None:
+    """The `job_id` of the payload if it is text or a number, else the submitted id."""
     own = payload.get("job_id")
     if own is not None and isinstance(own, str | int | float) and not isinstance(own, bool) and _is_plain(own):
         return own
     # Handlers use the id in file names, and generated ids contain slashes.
     if (submitted := event.job_id) and not GENERATED_JOB_ID.search(submitted):
         return submitted
-    # As `uuid.UUID` would write it, but faster.
-    digits = event.id.hex()
-    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+    return None
 
 
 def _is_plain(job_id: str | float) -> bool:
@@ -184,7 +183,7 @@ class Execution:
             self.rejection = str(problem)
         if not subscription.options.get("replay_safe", True) and job.replay and not Replay(*job.replay).effects:
             self.rejection = "the handler is not replay_safe, and the replay allows no effects"
-        self.id = job_id_of(job.event, self.payload)
+        self.given_id = given_id = given_id_of(job.event, self.payload)
         self._receipt: _core.Receipt | None = None
         self._has_published = False
         """Whether the handler has tried to publish a result."""
@@ -192,7 +191,12 @@ class Execution:
         """The sweeps that the handler has started."""
         self.deadline = time.monotonic() + subscription.job_timeout
         run.enter(self)
-        self._job_result = subscription.result_publisher.begin(job, json.dumps(self.id), batch_id != 0)
+        id_json = None if given_id is None else json.dumps(given_id)
+        self._job_result = subscription.result_publisher.begin(job, id_json, batch_id != 0)
+
+    @property
+    def id(self) -> str | int | float:
+        return str(UUID(bytes=self.job.event.id)) if self.given_id is None else self.given_id
 
     def __repr__(self) -> str:
         event = self.job.event
@@ -423,17 +427,13 @@ class MessageBase(Reporting):
         except ValueError as problem:
             raise Invalid(str(problem), "INVALID", field="payload") from None
         self._execution = OfflineJob(event, attempt, replay)
-        self._core, self._id = cast(_core.Job, self._execution), job_id_of(event, self.payload)
+        self._core, self._given_id = cast(_core.Job, self._execution), given_id_of(event, self.payload)
 
     @classmethod
     def _of(cls, execution: Execution) -> Self:
         message = object.__new__(cls)
-        message._execution, message._core, message._id, message.payload = (
-            execution,
-            execution.job,
-            execution.id,
-            execution.payload,
-        )
+        message._execution, message._core = execution, execution.job
+        message._given_id, message.payload = execution.given_id, execution.payload
         return message
 
     @overload
@@ -470,7 +470,7 @@ class MessageBase(Reporting):
     @property
     def job_id(self) -> str | int | float:
         """The payload's `job_id` field, else the `job_id` given to `submit`, else the event id."""
-        return self._id
+        return str(UUID(bytes=self.event.id)) if self._given_id is None else self._given_id
 
     @property
     def event(self) -> _core.Event:

@@ -28,7 +28,7 @@ use crate::{
 /// A leased job.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Job {
-    event: Py<Event>,
+    pub event: Py<Event>,
     attempt: u32,
     replay: Option<(String, String, bool)>,
     results_topic: Arc<str>,

@@ -31,8 +31,11 @@ pub struct Prefetch {
     slots: Slots,
     /// The number of concurrent handlers.
     handler_count: usize,
-    /// The moving average of a handler's run time, in microseconds.
+    /// The moving average of a handler's run time, in microseconds. It shows quickly that the handlers have slowed down.
     handler_us: AtomicU64,
+    /// The same in nanoseconds, over about as many jobs as are prefetched. It sets their number, which would otherwise
+    /// collapse whenever one short job waits milliseconds for the interpreter lock.
+    steady_ns: AtomicU64,
     /// The largest recent payload in bytes. It decays with each smaller one.
     payload_size: AtomicUsize,
     taken_count: AtomicU64,
@@ -44,7 +47,16 @@ impl Prefetch {
         let handler_us = AtomicU64::new(PREFETCH_TIME.as_micros() as u64);
         let taken_count = AtomicU64::new(0);
         let is_watched = AtomicBool::new(false);
-        Self { handler_count: slots.count(), slots, handler_us, payload_size: 0.into(), taken_count, is_watched }
+        let steady_ns = AtomicU64::new(PREFETCH_TIME.as_nanos() as u64);
+        Self {
+            handler_count: slots.count(),
+            slots,
+            handler_us,
+            steady_ns,
+            payload_size: 0.into(),
+            taken_count,
+            is_watched,
+        }
     }
 
     pub fn handler_count(&self) -> usize {
@@ -63,9 +75,14 @@ impl Prefetch {
         self.taken_count.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// How many jobs the worker holds beyond one for each handler.
+    pub fn depth(&self) -> usize {
+        self.slots.count().saturating_sub(self.handler_count)
+    }
+
     fn prefetch_count(&self) -> usize {
-        let time = PREFETCH_TIME.as_micros() as usize * self.handler_count;
-        let by_time = time / self.handler_us.load(Ordering::Relaxed).max(1) as usize;
+        let time = PREFETCH_TIME.as_nanos() as u64 * self.handler_count as u64;
+        let by_time = (time / self.steady_ns.load(Ordering::Relaxed).max(1)) as usize;
         let by_size = PREFETCH_SIZE_MAX / self.payload_size.load(Ordering::Relaxed).max(1);
         by_time.saturating_sub(self.handler_count).min(by_size).min(PREFETCH_COUNT_MAX)
     }
@@ -76,6 +93,9 @@ impl Prefetch {
         let time_us = time.min(Duration::from_secs(1)).as_micros() as u64;
         // Concurrent updates may overwrite each other, which is harmless.
         self.handler_us.store((before * 7 + time_us) / 8, Ordering::Relaxed);
+        let weight = (self.prefetch_count() as u64).max(8);
+        let steady_ns = self.steady_ns.load(Ordering::Relaxed);
+        self.steady_ns.store((steady_ns * (weight - 1) + time_us * 1_000) / weight, Ordering::Relaxed);
         let count = self.handler_count + self.prefetch_count();
         if count == self.handler_count && self.slots.count() == count {
             return;
@@ -105,6 +125,7 @@ async fn watch(worker: Arc<Shared>) {
             continue;
         }
         prefetch.handler_us.store(PREFETCH_TIME.as_micros() as u64, Ordering::Relaxed);
+        prefetch.steady_ns.store(PREFETCH_TIME.as_nanos() as u64, Ordering::Relaxed);
         prefetch.slots.set(prefetch.handler_count);
         worker.put_back_unseen().await;
         // Cleared before the check, so that slots added after it get a new watcher.

@@ -28,8 +28,9 @@ use pyo3::prelude::*;
 use tokio::{
     sync::{Mutex, Notify, mpsc, watch},
     task::{AbortHandle, coop::unconstrained},
-    time::{Instant, sleep, sleep_until, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
+use uuid::Uuid;
 
 use crate::{
     event,
@@ -47,6 +48,11 @@ const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
 const BATCH_GRACE: Duration = Duration::from_secs(1);
 /// Results that arrive within this time are published together, unless a handler runs out of jobs first.
 const LINGER: Duration = Duration::from_millis(4);
+/// The same while at least this many jobs are prefetched.
+const DEEP_LINGER: Duration = Duration::from_millis(12);
+const DEEP_PREFETCH_COUNT: usize = 200;
+/// Without a running job, timeouts are checked no more often than this.
+const IDLE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The headers and bytes of a result that are left for what the SDK and the bus add.
 const RESERVED_HEADER_COUNT: usize = 4;
@@ -70,8 +76,8 @@ struct Subscription {
     shutdown: Arc<shutdown::Shared>,
     /// The jobs whose handlers are running, and some that have ended, oldest first.
     open: StdMutex<Vec<Weak<Shared>>>,
-    /// Notified when `open` stops being empty.
-    has_open: watch::Sender<()>,
+    /// Dropping it ends the task that enforces timeouts.
+    _is_alive: watch::Sender<()>,
     results: mpsc::UnboundedSender<(Arc<Shared>, NewEvent)>,
     flush: Arc<Flush>,
 }
@@ -91,8 +97,9 @@ pub struct JobResult(ProcessLocal<Arc<Shared>>);
 struct Shared {
     held: Arc<Held>,
     subscription: Arc<Subscription>,
-    /// Encoded as JSON.
-    job_id: String,
+    /// Encoded as JSON. `None` stands for the id of its event.
+    job_id: Option<String>,
+    event_id: [u8; 16],
     /// Whether the handler got other jobs in the same call.
     is_batched: bool,
     started: Instant,
@@ -129,9 +136,6 @@ impl Subscription {
             open.retain(|job_result| job_result.upgrade().is_some_and(|job_result| job_result.is_running()));
         }
         open.push(Arc::downgrade(job_result));
-        if open.len() == 1 {
-            self.has_open.send_replace(());
-        }
     }
 
     /// The job whose handler has been running longest.
@@ -167,33 +171,44 @@ impl Shared {
     }
 
     async fn publish(&self, result: NewEvent) -> Result<Receipt, Error> {
+        let (partition, completed) = self.store(&mut Some(result)).await?;
+        Ok(Receipt::of_result(self.subscription.topic.clone(), partition, &completed))
+    }
+
+    /// Takes `result` and writes it, unless an earlier one must be resent. Also returns the partition.
+    async fn store(&self, result: &mut Option<NewEvent>) -> Result<(u32, Completed), Error> {
         // One task publishes hundreds of results at a time, which exceeds its budget.
         let mut state = unconstrained(self.state.lock()).await;
         let job =
             self.held.job().clone().filter(|_| !self.has_ended.load(Ordering::Relaxed)).ok_or(Error::LeaseLost)?;
-        let topic = &self.subscription.topic;
-        let receipt = |completed: &Completed| Receipt::of_result(topic.clone(), job.event.partition, completed);
         if let Some(stored) = &state.stored {
-            return Ok(receipt(&Completed { duplicate: true, ..stored.clone() }));
+            return Ok((job.event.partition, Completed { duplicate: true, ..stored.clone() }));
         }
-        let result = state.sent.get_or_insert_with(|| self.with_defaults(result, &job)).clone();
-        let outcome = self.held.settled(job.complete(topic, result).await);
+        if state.sent.is_none() {
+            state.sent = result.take().map(|result| self.with_defaults(result, &job));
+        }
+        let sent = state
+            .sent
+            .clone()
+            .ok_or_else(|| Error::Invalid { field: "result".into(), reason: "was refused".into() })?;
+        let outcome = self.held.settled(job.complete(&self.subscription.topic, sent).await);
         match &outcome {
             Ok(completed) => state.stored = Some(completed.clone()),
             Err(error) if rejects_result(error) => state.sent = None,
             Err(_) => {}
         }
-        outcome.map(|completed| receipt(&completed))
+        outcome.map(|completed| (job.event.partition, completed))
     }
 
     /// Publishes the result, retrying through outages so that the finished work is not repeated.
-    async fn conclude(self: Arc<Self>, mut result: NewEvent) {
+    async fn conclude(self: Arc<Self>, result: NewEvent) {
+        let mut result = Some(result);
         let mut was_rejected = false;
         loop {
-            let Err(error) = self.publish(result.clone()).await else { break };
+            let Err(error) = self.store(&mut result).await else { break };
             if rejects_result(&error) && !was_rejected {
                 was_rejected = true;
-                result = self.failure(&format!("the result was rejected: {error}"));
+                result = Some(self.failure(&format!("the result was rejected: {error}")));
             } else if !error.is_transient() {
                 self.abandon(error);
                 break;
@@ -261,7 +276,8 @@ impl Shared {
     /// Builds a failed result with a one-line error message.
     fn failure(&self, text: &str) -> NewEvent {
         let line = text.replace(char::is_control, " ").replace('\\', r"\\").replace('"', r#"\""#);
-        NewEvent::new(format!(r#"{{"job_id":{},"error":"{line}"}}"#, self.job_id)).outcome(Outcome::Failed)
+        let job_id = self.job_id.clone().unwrap_or_else(|| format!(r#""{}""#, Uuid::from_bytes(self.event_id)));
+        NewEvent::new(format!(r#"{{"job_id":{job_id},"error":"{line}"}}"#)).outcome(Outcome::Failed)
     }
 }
 
@@ -278,16 +294,11 @@ fn rejects_operator(error: &Error) -> bool {
 }
 
 /// Fails the jobs whose handlers time out, until the subscription is dropped.
-async fn enforce_timeouts(subscription: Weak<Subscription>, mut has_open: watch::Receiver<()>) {
-    while let Some(due) = subscription.upgrade().map(|subscription| check_timeouts(&subscription)) {
-        let is_ready = match due {
-            Some(due) => tokio::select! {
-                () = sleep_until(due) => true,
-                changed = has_open.changed() => changed.is_ok(),
-            },
-            None => has_open.changed().await.is_ok(),
-        };
-        if !is_ready {
+async fn enforce_timeouts(subscription: Weak<Subscription>, mut is_alive: watch::Receiver<()>) {
+    // A job that starts later cannot expire sooner than a whole timeout from now, so no job has to wake this task.
+    let idle_end = |subscription: &Subscription| Instant::now() + subscription.limit.max(IDLE_CHECK_INTERVAL_MIN);
+    while let Some(due) = subscription.upgrade().map(|it| check_timeouts(&it).unwrap_or_else(|| idle_end(&it))) {
+        if timeout_at(due, is_alive.changed()).await.is_ok() {
             return;
         }
     }
@@ -333,8 +344,9 @@ async fn fail_timed_out(job_result: Arc<Shared>) {
 async fn write_results(
     mut queued: mpsc::UnboundedReceiver<(Arc<Shared>, NewEvent)>,
     flush: Arc<Flush>,
-    handler_count: usize,
+    worker: Arc<worker::Shared>,
 ) {
+    let handler_count = worker.prefetch.handler_count();
     let mut received = Vec::<(Arc<Shared>, NewEvent)>::new();
     let mut in_flight = FuturesUnordered::new();
     let mut is_open = true;
@@ -344,7 +356,8 @@ async fn write_results(
         let flushed = async { if may_flush { flush.requested.notified().await } else { pending().await } };
         tokio::select! {
             first = queued.recv(), if is_open && received.is_empty() => {
-                (is_open, due) = (first.is_some(), Instant::now() + LINGER);
+                let linger = if worker.prefetch.depth() >= DEEP_PREFETCH_COUNT { DEEP_LINGER } else { LINGER };
+                (is_open, due) = (first.is_some(), Instant::now() + linger);
                 received.extend(first);
             }
             Some(()) = in_flight.next() => {}
@@ -376,8 +389,7 @@ impl ResultPublisher {
     ) -> PyResult<Self> {
         let limit = seconds_of("job_timeout", limit)?;
         let (results, queued) = mpsc::unbounded_channel();
-        let has_open = watch::Sender::new(());
-        let opened = has_open.subscribe();
+        let (alive_sender, is_alive) = watch::channel(());
         let subscription = Arc::new(Subscription {
             topic,
             group,
@@ -388,13 +400,13 @@ impl ResultPublisher {
             prefetches,
             shutdown: shutdown.shared()?.clone(),
             open: StdMutex::default(),
-            has_open,
+            _is_alive: alive_sender,
             results,
             flush: Arc::default(),
         });
         let runtime = &Process::current().runtime;
-        runtime.spawn(enforce_timeouts(Arc::downgrade(&subscription), opened));
-        runtime.spawn(write_results(queued, subscription.flush.clone(), subscription.worker.prefetch.handler_count()));
+        runtime.spawn(enforce_timeouts(Arc::downgrade(&subscription), is_alive));
+        runtime.spawn(write_results(queued, subscription.flush.clone(), subscription.worker.clone()));
         Ok(Self(ProcessLocal::new(subscription)))
     }
 
@@ -406,12 +418,13 @@ impl ResultPublisher {
         Ok(())
     }
 
-    fn begin(&self, job: &Job, job_id: String, is_batched: bool) -> PyResult<JobResult> {
+    fn begin(&self, job: &Job, job_id: Option<String>, is_batched: bool) -> PyResult<JobResult> {
         let subscription = self.0.get()?;
         let job_result = Arc::new(Shared {
             held: job.held.get()?.clone(),
             subscription: subscription.clone(),
             job_id,
+            event_id: job.event.get().inner().id,
             is_batched,
             started: Instant::now(),
             state: Mutex::default(),

@@ -3,21 +3,21 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    future::Future,
+    future::{Future, poll_fn},
     ops::ControlFlow,
     sync::Arc,
     time::Duration,
 };
 
 use arqon_proto::{Feature, LARGE_PAYLOAD_HEADER, wire};
-use tokio::{sync::OnceCell, task::coop::unconstrained, time::sleep};
+use tokio::{sync::OnceCell, task::unconstrained, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
 use super::{
     format::require_feature,
     log::JobLog,
-    results::{Results, ResultsPartition, Wait},
-    waiters::{detached, is_result_of, job_of},
+    results::{Results, ResultsPartition, Wait, recoveries},
+    waiters::{is_result_of, job_of},
 };
 use crate::{
     error::Error,
@@ -61,17 +61,14 @@ pub struct JobHandle {
     offset: u64,
     /// Append time. 0 if unknown, in which case the job may also be a duplicate of another with the same id.
     time_ms: u64,
-    /// Topic metadata from the first lookup, kept because the topic may be re-created under the same name.
-    description: Arc<OnceCell<Arc<wire::TopicDescription>>>,
+    description: Description,
 }
 
-/// Where to look for a job's result.
-struct Search {
-    source: ResultsPartition,
-    /// The job's original offset.
-    offset: u64,
-    /// The result is not before this offset.
-    start: u64,
+/// Topic metadata from the first lookup, kept because the topic may be re-created under the same name.
+#[derive(Clone)]
+enum Description {
+    Known(Arc<wire::TopicDescription>),
+    Pending(Arc<OnceCell<Arc<wire::TopicDescription>>>),
 }
 
 /// What a scan of a results partition has found.
@@ -121,7 +118,8 @@ impl JobHandle {
         offset: u64,
         time_ms: u64,
     ) -> Self {
-        let description = Arc::new(OnceCell::new_with(router.cached_topic(&topic)));
+        let description =
+            router.cached_topic(&topic).map_or_else(|| Description::Pending(Arc::default()), Description::Known);
         Self { router, results, topic, partition, offset, time_ms, description }
     }
 
@@ -208,7 +206,17 @@ impl JobHandle {
     /// Only permanent errors: `TOPIC_RECREATED`, no permission to read the results, or `OFFSET_OUT_OF_RANGE` if nothing
     /// was published at this offset.
     pub async fn result(&self) -> Result<JobOutcome, Error> {
-        match self.stored_outcome().await? {
+        // A client may hold a million of these futures, so each step that needs much memory is boxed.
+        let waiting = match self.try_wait() {
+            Some(wait) => ControlFlow::Continue(wait),
+            None => Box::pin(self.begin_wait()).await?,
+        };
+        let outcome = match waiting {
+            ControlFlow::Break(outcome) => outcome,
+            // A task that has used up its budget would poll each of its waits in vain, for every 128 that make progress.
+            ControlFlow::Continue(wait) => unconstrained(self.finish_wait(wait)).await?,
+        };
+        match outcome {
             JobOutcome::Result(result) if result.headers.contains_key(LARGE_PAYLOAD_HEADER) => {
                 let resolved = Box::pin(self.with_retries(|| self.results.resolve(&self.router, &result))).await?;
                 Ok(resolved.map_or(JobOutcome::Gone, JobOutcome::Result))
@@ -217,37 +225,47 @@ impl JobHandle {
         }
     }
 
-    async fn stored_outcome(&self) -> Result<JobOutcome, Error> {
-        // A client may hold a million of these futures, so each step that needs much memory is boxed.
-        let (mut wait, search) = match Box::pin(self.begin_wait()).await? {
-            ControlFlow::Continue(waiting) => waiting,
-            ControlFlow::Break(outcome) => return Ok(outcome),
-        };
-        let mut pause = STATUS_POLL_INTERVAL_MIN;
+    async fn finish_wait(&self, mut wait: Wait) -> Result<JobOutcome, Error> {
+        tokio::select! {
+            biased;
+            result = poll_fn(|context| wait.poll_result(context)) => result.map(JobOutcome::Result),
+            () = sleep(STATUS_POLL_INTERVAL_MIN) => Box::pin(self.poll_status(wait)).await,
+        }
+    }
+
+    /// Goes on waiting for the result, and checks at growing intervals whether the job has ended without one.
+    async fn poll_status(&self, mut wait: Wait) -> Result<JobOutcome, Error> {
+        let source = wait.source().clone();
+        let mut pause = Duration::ZERO;
         loop {
             let poll_due = async {
                 sleep(pause).await;
-                Box::pin(self.results.status_permit(&search.source)).await
+                Box::pin(self.results.status_permit(&source)).await
             };
             let status_permit = tokio::select! {
                 biased;
-                // Outside the task's budget, as in `Job::complete`.
-                result = unconstrained(&mut wait.result) => {
-                    return result.unwrap_or(Err(Error::Closed)).map(JobOutcome::Result);
-                }
+                result = poll_fn(|context| wait.poll_result(context)) => return result.map(JobOutcome::Result),
                 status_permit = poll_due => status_permit,
             };
-            pause = (pause * 2).min(STATUS_POLL_INTERVAL_MAX);
+            pause = (pause.max(STATUS_POLL_INTERVAL_MIN) * 2).min(STATUS_POLL_INTERVAL_MAX);
             let is_finished = has_ended(&Box::pin(self.with_retries(|| self.describe())).await?);
             drop(status_permit);
             if is_finished && let Some(searched_to) = wait.searched_to() {
-                return Box::pin(self.ended(&search, searched_to)).await;
+                return Box::pin(self.ended(&source, wait.job, wait.start, searched_to)).await;
             }
         }
     }
 
+    /// Registers a wait for the result if that needs no request, as for all but the first of many jobs.
+    fn try_wait(&self) -> Option<Wait> {
+        let Description::Known(jobs) = &self.description else { return None };
+        let source =
+            ResultsPartition::new(self.router.cached_results(jobs).filter(|_| self.time_ms > 0)?, self.partition);
+        self.results.try_wait(&self.router, &source, jobs, self.offset, search_start_ms(self.time_ms))
+    }
+
     /// Registers a wait for the result, or returns the outcome if there is nothing to wait for in a results topic.
-    async fn begin_wait(&self) -> Result<ControlFlow<JobOutcome, (Wait, Search)>, Error> {
+    async fn begin_wait(&self) -> Result<ControlFlow<JobOutcome, Wait>, Error> {
         let mut offset = self.offset;
         let mut is_finished = false;
         if self.time_ms == 0 {
@@ -262,19 +280,23 @@ impl JobHandle {
             return Ok(ControlFlow::Break(JobOutcome::Settled));
         };
         let start = self.with_retries(|| self.start(&source, offset)).await?;
-        let search = Search { source, offset, start };
         if is_finished {
-            return Box::pin(self.ended(&search, start)).await.map(ControlFlow::Break);
+            return Box::pin(self.ended(&source, offset, start, start)).await.map(ControlFlow::Break);
         }
-        let wait = self.results.wait(&self.router, &search.source, self.described().await?, offset, start);
-        Ok(ControlFlow::Continue((wait, search)))
+        Ok(ControlFlow::Continue(self.results.wait(&self.router, &source, self.described().await?, offset, start)))
     }
 
-    /// The outcome of a job that is known to be finished. Its result, if any, is stored after `searched_to`.
-    async fn ended(&self, search: &Search, searched_to: u64) -> Result<JobOutcome, Error> {
-        let Search { ref source, offset, start } = *search;
-        let mut scan = self.with_retries(|| self.find(source, [offset].into(), searched_to)).await?;
-        Ok(scan.results.remove(&offset).map_or(without_result(start, scan.log_start), JobOutcome::Result))
+    /// The outcome of the finished job with the original offset `job`. The search for its result began at `start`, and
+    /// has found none before `searched_to`.
+    async fn ended(
+        &self,
+        source: &ResultsPartition,
+        job: u64,
+        start: u64,
+        searched_to: u64,
+    ) -> Result<JobOutcome, Error> {
+        let mut scan = self.with_retries(|| self.find(source, [job].into(), searched_to)).await?;
+        Ok(scan.results.remove(&job).map_or(without_result(start, scan.log_start), JobOutcome::Result))
     }
 
     /// Scans the results from `from` to the current end for those of the `wanted` jobs of this job's partition.
@@ -291,7 +313,8 @@ impl JobHandle {
             // The first fetch is linearizable, so it covers every write that was acknowledged before it.
             let next = scan.next;
             let listed = wanted.iter().copied().collect();
-            let found = match source.fetch(&self.router, next, listed, Duration::ZERO, end.is_none(), |_| true).await {
+            let select = |jobs: &[u64]| jobs.iter().map(|job| wanted.contains(job)).collect();
+            let found = match source.fetch(&self.router, next, listed, Duration::ZERO, end.is_none(), select).await {
                 Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. }) if details.log_start > next => {
                     scan.next = details.log_start;
                     continue;
@@ -300,7 +323,7 @@ impl JobHandle {
             };
             for result in found.results {
                 let job = job_of(&result).filter(|job| is_result_of(&result, jobs, *job) && wanted.remove(job));
-                scan.results.extend(job.map(|job| (job, detached(result))));
+                scan.results.extend(job.map(|job| (job, result)));
             }
             (scan.next, scan.log_start) = (found.next, found.log_start);
             if found.next >= *end.get_or_insert(found.end) || found.next <= next {
@@ -316,8 +339,7 @@ impl JobHandle {
             0 => Box::pin(self.written_ms(offset)).await,
             written_ms => written_ms,
         };
-        let from_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MAX.as_millis() as u64);
-        self.results.offset_at(&self.router, source, from_ms).await
+        self.results.offset_at(&self.router, source, search_start_ms(written_ms)).await
     }
 
     /// The job's append time; 0 if its record is deleted or the token may not read it.
@@ -334,7 +356,12 @@ impl JobHandle {
     }
 
     async fn described(&self) -> Result<&Arc<wire::TopicDescription>, Error> {
-        self.description.get_or_try_init(|| Box::pin(self.router.describe_with_retries(&self.topic))).await
+        match &self.description {
+            Description::Known(known) => Ok(known),
+            Description::Pending(cell) => {
+                cell.get_or_try_init(|| Box::pin(self.router.describe_with_retries(&self.topic))).await
+            }
+        }
     }
 
     /// The expected topic id and the partition's recovery count.
@@ -346,17 +373,10 @@ impl JobHandle {
     /// Where the result will be stored; `None` if the topic has no results topic.
     pub(super) async fn results_partition(&self) -> Result<Option<ResultsPartition>, Error> {
         let jobs = self.described().await?;
-        let name = &jobs.results_topic;
-        if name.is_empty() {
+        if jobs.results_topic.is_empty() {
             return Ok(None);
         }
-        let topic = self.router.describe_results(jobs).await?;
-        Ok(Some(ResultsPartition {
-            topic: name.as_str().into(),
-            partition: self.partition,
-            topic_id: topic.topic_id.clone(),
-            recoveries: recoveries(&topic, self.partition),
-        }))
+        Ok(Some(ResultsPartition::new(self.router.describe_results(jobs).await?, self.partition)))
     }
 
     async fn request_job(&self, request: Body, verb: &str) -> Result<JobDescription, Error> {
@@ -393,6 +413,7 @@ pub(super) fn has_ended(known: &JobDescription) -> bool {
     matches!(known.state(), JobState::Done | JobState::Gone)
 }
 
-fn recoveries(topic: &wire::TopicDescription, partition: u32) -> u32 {
-    topic.partitions.iter().find(|known| known.partition == partition).map_or(0, |known| known.recoveries)
+/// The earliest time that the result of a job can have, by the clock of another leader.
+fn search_start_ms(written_ms: u64) -> u64 {
+    written_ms.saturating_sub(limits::CLOCK_SKEW_MAX.as_millis() as u64)
 }

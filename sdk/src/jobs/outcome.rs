@@ -76,9 +76,9 @@ impl NewEvent {
             .filter(|outcome| matches!(outcome, Outcome::Succeeded | Outcome::Failed))
     }
 
-    /// Splits a result into the record to store and the outcome for its stamp.
-    pub(crate) fn take_outcome(mut self) -> Result<(Self, wire::Outcome), Error> {
-        let Some(stated) = self.outcome_header() else { return Ok((self, wire::Outcome::Unspecified)) };
+    /// Leaves the record to store, and returns the outcome for its stamp.
+    pub(crate) fn take_outcome(&mut self) -> Result<wire::Outcome, Error> {
+        let Some(stated) = self.outcome_header() else { return Ok(wire::Outcome::Unspecified) };
         let Some(outcome) = self.stated_outcome() else {
             return Err(Error::invalid("outcome", format!("is {stated:?}; a worker can state succeeded or failed")));
         };
@@ -87,7 +87,7 @@ impl NewEvent {
             let binary = || Error::invalid("payload", "of a failed result is binary; use a JSON object or text");
             self.payload = failure_payload(&self.payload).ok_or_else(binary)?.into();
         }
-        Ok((self, outcome.into()))
+        Ok(outcome.into())
     }
 
     fn outcome_header(&self) -> Option<&str> {
@@ -131,7 +131,9 @@ mod tests {
     fn a_stated_outcome_moves_from_the_headers_to_the_stamp() {
         let stated = NewEvent::new(r#"{"n":1}"#).header("a", "b").outcome(Outcome::Succeeded).outcome(Outcome::Failed);
         let stored = NewEvent::new(r#"{"n":1,"error":"the job failed"}"#).header("a", "b");
-        assert_eq!(stated.take_outcome().unwrap(), (stored, wire::Outcome::Failed));
+        let mut stated = stated;
+        assert_eq!(stated.take_outcome().unwrap(), wire::Outcome::Failed);
+        assert_eq!(stated, stored);
     }
 
     #[test]

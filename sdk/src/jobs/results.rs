@@ -10,20 +10,21 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    hash::{Hash, Hasher},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use arqon_proto::{DecodeError, cause_offsets, wire};
-use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
-    sync::{AcquireError, Notify, Semaphore, SemaphorePermit, oneshot},
+    sync::{AcquireError, Notify, Semaphore, SemaphorePermit},
     time::{Instant, sleep, sleep_until},
 };
 use wire::ErrorCode;
 
-use super::waiters::{Key, Round, Waiters};
+use super::waiters::{Round, Ticket, Waiters};
 use crate::{
     consumer::{
         offsets::{ExpectedTopic, From, list_offsets},
@@ -53,12 +54,35 @@ const OFFSET_STEP_MS: u64 = 5_000;
 const OFFSET_COUNT_MAX: usize = 64;
 
 /// One partition of a results topic.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug)]
 pub(crate) struct ResultsPartition {
-    pub(crate) topic: Arc<str>,
-    pub(crate) partition: u32,
-    pub(crate) topic_id: Bytes,
-    pub(crate) recoveries: u32,
+    topic: Arc<wire::TopicDescription>,
+    partition: u32,
+    recoveries: u32,
+}
+
+impl PartialEq for ResultsPartition {
+    fn eq(&self, other: &Self) -> bool {
+        let is_same_topic = || self.topic.topic == other.topic.topic && self.topic.topic_id == other.topic.topic_id;
+        (self.partition, self.recoveries) == (other.partition, other.recoveries)
+            && (Arc::ptr_eq(&self.topic, &other.topic) || is_same_topic())
+    }
+}
+
+impl Eq for ResultsPartition {}
+
+impl Hash for ResultsPartition {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.topic.topic, self.partition).hash(state);
+    }
+}
+
+/// How often a partition has been recovered.
+pub(super) fn recoveries(topic: &wire::TopicDescription, partition: u32) -> u32 {
+    let is_own = |known: &&wire::PartitionDescription| known.partition == partition;
+    let known =
+        topic.partitions.get(partition as usize).filter(is_own).or_else(|| topic.partitions.iter().find(is_own));
+    known.map_or(0, |known| known.recoveries)
 }
 
 /// All partitions whose results a client waits for.
@@ -70,12 +94,10 @@ pub(crate) struct Results {
 }
 
 /// The awaited jobs of one partition.
-#[derive(Default)]
 struct PartitionWaiters {
+    source: ResultsPartition,
     state: Mutex<State>,
     waiter_added: Notify,
-    /// By time in ms since the Unix epoch: the first offset written at or after it.
-    time_offsets: Mutex<BTreeMap<u64, u64>>,
     /// Held during a lookup, so that all who need the same offset share one request.
     lookup: tokio::sync::Mutex<()>,
 }
@@ -83,6 +105,8 @@ struct PartitionWaiters {
 #[derive(Default)]
 struct State {
     waiters: Waiters,
+    /// By time in ms since the Unix epoch: the first offset written at or after it.
+    time_offsets: BTreeMap<u64, u64>,
     /// Whether the reader task is running.
     has_reader: bool,
     /// When a waiter last got its result.
@@ -92,21 +116,36 @@ struct State {
 /// A wait for one job's result. Dropping it cancels the wait.
 pub(crate) struct Wait {
     partition: Arc<PartitionWaiters>,
-    key: Key,
-    pub(crate) result: oneshot::Receiver<Result<Box<Event>, Error>>,
+    /// `None` once the reply has been taken.
+    ticket: Option<Ticket>,
+    /// The job's original offset.
+    pub(super) job: u64,
+    /// The result is not before this offset.
+    pub(super) start: u64,
 }
 
 impl Wait {
+    pub(super) fn source(&self) -> &ResultsPartition {
+        &self.partition.source
+    }
+
     /// The offset up to which results were searched; `None` once the result is found.
-    pub(crate) fn searched_to(&self) -> Option<u64> {
-        self.partition.state().waiters.searched_to(self.key)
+    pub(super) fn searched_to(&self) -> Option<u64> {
+        self.partition.state().waiters.searched_to(self.ticket?)
+    }
+
+    pub(super) fn poll_result(&mut self, context: &Context<'_>) -> Poll<Result<Box<Event>, Error>> {
+        let Some(ticket) = self.ticket else { return Poll::Ready(Err(Error::Closed)) };
+        let polled = self.partition.state().waiters.poll(ticket, context.waker());
+        self.ticket.take_if(|_| polled.is_ready());
+        polled
     }
 }
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        if !self.result.is_terminated() {
-            self.partition.state().waiters.remove(self.key);
+        if let Some(ticket) = self.ticket {
+            self.partition.state().waiters.remove(ticket);
         }
     }
 }
@@ -114,7 +153,8 @@ impl Drop for Wait {
 /// The decoded response to one fetch.
 pub(crate) struct Found {
     /// Results of the listed jobs, and possibly others.
-    pub(crate) results: Vec<Event>,
+    #[expect(clippy::vec_box, reason = "each box goes to a waiter")]
+    pub(crate) results: Vec<Box<Event>>,
     /// Everything before this offset has been scanned.
     pub(crate) next: u64,
     pub(crate) end: u64,
@@ -122,8 +162,12 @@ pub(crate) struct Found {
 }
 
 impl ResultsPartition {
-    /// Fetches results once from an offset, filtered to `jobs` unless that is empty. Decodes only the results of jobs
-    /// that are wanted when the response arrives.
+    pub(super) fn new(topic: Arc<wire::TopicDescription>, partition: u32) -> Self {
+        Self { recoveries: recoveries(&topic, partition), topic, partition }
+    }
+
+    /// Fetches results once from an offset, filtered to `jobs` unless that is empty. `select` gets the jobs of each batch
+    /// of the response, and says whose results to decode.
     pub(crate) async fn fetch(
         &self,
         router: &Router,
@@ -131,33 +175,38 @@ impl ResultsPartition {
         jobs: Vec<u64>,
         wait: Duration,
         linearizable: bool,
-        is_wanted: impl Fn(u64) -> bool,
+        select: impl Fn(&[u64]) -> Vec<bool>,
     ) -> Result<Found, Error> {
         let fetch = wire::Fetch {
-            topic: self.topic.to_string(),
+            topic: self.topic.topic.clone(),
             partition: self.partition,
             offset: from,
             bytes_max: FETCH_SIZE,
             wait_ms: wait.as_millis() as u32,
             any_replica: false,
             linearizable,
-            topic_id: self.topic_id.clone(),
+            topic_id: self.topic.topic_id.clone(),
             recoveries: self.recoveries,
             jobs,
             accepts_gaps: false,
         };
         let (fetched, payload) = fetch_bytes(router, fetch, None).await?;
-        let what = format!("fetch from {}/{}", self.topic, self.partition);
+        let what = format!("fetch from {}/{}", self.topic.topic, self.partition);
         let bad = |source: DecodeError| Error::BadData { server: format!("the response to {what}"), source };
-        let origin = Origin { topic: self.topic.clone(), tenant: router.tenant(), partition: self.partition };
+        let origin =
+            Origin { topic: self.topic.topic.as_str().into(), tenant: router.tenant(), partition: self.partition };
         let mut results = Vec::new();
         let mut next = from;
         for batch in split_batches(payload, &what)? {
             next = batch.header.next_offset().0;
-            let mut events = Events::new(origin.clone(), &batch).map_err(bad)?;
-            let mut jobs = cause_offsets(&batch.stamps);
-            while let Some(event) = events.next(|_| jobs.next().is_none_or(&is_wanted)).map_err(bad)? {
-                results.push(event);
+            let selected = select(&Vec::from_iter(cause_offsets(&batch.stamps)));
+            if !selected.contains(&true) {
+                continue;
+            }
+            let is_selected = |offset| selected.get((offset - batch.header.base_offset.0) as usize) == Some(&true);
+            let mut events = Events::new(origin.clone(), &batch).map_err(bad)?.copying();
+            while let Some(event) = events.next(is_selected).map_err(bad)? {
+                results.push(Box::new(event));
             }
         }
         Ok(Found { results, next: next.max(fetched.next), end: fetched.committed, log_start: fetched.log_start })
@@ -186,20 +235,25 @@ impl Results {
         offset: u64,
         from: u64,
     ) -> Wait {
-        let (reply, result) = oneshot::channel();
         let partition = self.waiters(source);
-        let mut state = partition.state();
-        // The reader knows of earlier uncovered waiters, and this one will share their fetch.
-        let is_first = !state.waiters.has_uncovered();
-        let key = state.waiters.add(jobs.clone(), offset, from, reply);
-        let has_reader = std::mem::replace(&mut state.has_reader, true);
-        drop(state);
-        if !has_reader {
-            tokio::spawn(partition.clone().read(router.clone(), source.clone()));
-        } else if is_first {
-            partition.waiter_added.notify_one();
-        }
-        Wait { partition, key, result }
+        let ticket = partition.add(partition.state(), router, jobs, offset, from);
+        Wait { partition, ticket: Some(ticket), job: offset, start: from }
+    }
+
+    /// Like [`Self::wait`] from [`Self::offset_at`], if that offset is already known.
+    pub(crate) fn try_wait(
+        &self,
+        router: &Arc<Router>,
+        source: &ResultsPartition,
+        jobs: &Arc<wire::TopicDescription>,
+        offset: u64,
+        time_ms: u64,
+    ) -> Option<Wait> {
+        let partition = self.waiters(source);
+        let state = partition.state();
+        let start = *state.time_offsets.get(&step_of(time_ms))?;
+        let ticket = partition.add(state, router, jobs, offset, start);
+        Some(Wait { partition, ticket: Some(ticket), job: offset, start })
     }
 
     /// Acquires a permit for a status request about a job of `source`.
@@ -219,9 +273,8 @@ impl Results {
         time_ms: u64,
     ) -> Result<u64, Error> {
         let partition = self.waiters(source);
-        let time_ms = time_ms - time_ms % OFFSET_STEP_MS;
-        let offsets = || partition.time_offsets.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = || offsets().get(&time_ms).copied();
+        let time_ms = step_of(time_ms);
+        let known = || partition.state().time_offsets.get(&time_ms).copied();
         if let Some(offset) = known() {
             return Ok(offset);
         }
@@ -229,10 +282,10 @@ impl Results {
         if let Some(offset) = known() {
             return Ok(offset);
         }
-        let expected = ExpectedTopic { topic_id: source.topic_id.clone(), recoveries: source.recoveries };
-        let lookup = list_offsets(router, &source.topic, source.partition, From::Time(time_ms), None, expected);
+        let expected = ExpectedTopic { topic_id: source.topic.topic_id.clone(), recoveries: source.recoveries };
+        let lookup = list_offsets(router, &source.topic.topic, source.partition, From::Time(time_ms), None, expected);
         let offset = Box::pin(lookup).await?;
-        let mut offsets = offsets();
+        let offsets = &mut partition.state().time_offsets;
         if offsets.len() == OFFSET_COUNT_MAX {
             offsets.pop_first();
         }
@@ -248,8 +301,19 @@ impl Results {
         if partitions.len() >= PARTITION_COUNT_MAX {
             partitions.retain(|_, waiters| Arc::strong_count(waiters) > 1);
         }
-        partitions.entry(source.clone()).or_default().clone()
+        let waiters = PartitionWaiters {
+            source: source.clone(),
+            state: Mutex::default(),
+            waiter_added: Notify::new(),
+            lookup: Default::default(),
+        };
+        partitions.entry(source.clone()).or_insert(Arc::new(waiters)).clone()
     }
+}
+
+/// The time for which the offset of `time_ms` is looked up.
+fn step_of(time_ms: u64) -> u64 {
+    time_ms - time_ms % OFFSET_STEP_MS
 }
 
 impl PartitionWaiters {
@@ -257,8 +321,30 @@ impl PartitionWaiters {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Adds a waiter, and makes sure that the reader fetches for it.
+    fn add(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        router: &Arc<Router>,
+        jobs: &Arc<wire::TopicDescription>,
+        offset: u64,
+        from: u64,
+    ) -> Ticket {
+        // The reader knows of earlier uncovered waiters, and this one will share their fetch.
+        let is_first = !state.waiters.has_uncovered();
+        let ticket = state.waiters.add(jobs.clone(), offset, from);
+        let has_reader = std::mem::replace(&mut state.has_reader, true);
+        drop(state);
+        if !has_reader {
+            tokio::spawn(self.clone().read(router.clone()));
+        } else if is_first {
+            self.waiter_added.notify_one();
+        }
+        ticket
+    }
+
     /// Fetches results until no waiter is left and no fetch is pending.
-    async fn read(self: Arc<Self>, router: Arc<Router>, source: ResultsPartition) {
+    async fn read(self: Arc<Self>, router: Arc<Router>) {
         let mut backoff = Backoff::new(&router.options);
         let mut retry_at = Instant::now();
         let mut pending = FuturesUnordered::new();
@@ -266,7 +352,7 @@ impl PartitionWaiters {
             {
                 let mut state = self.state();
                 while let Some(round) = state.waiters.next_round() {
-                    pending.push(self.fetch(&router, &source, round, retry_at));
+                    pending.push(self.fetch(&router, round, retry_at));
                 }
                 if pending.is_empty() {
                     state.has_reader = false;
@@ -278,7 +364,11 @@ impl PartitionWaiters {
                 Some(ended) = pending.next() => ended,
                 () = self.waiter_added.notified() => continue,
             };
-            let finished = self.state().finish(&round, found);
+            let (finished, wakers) = {
+                let mut state = self.state();
+                (state.finish(&round, found), state.waiters.take_wakers())
+            };
+            wakers.into_iter().for_each(Waker::wake);
             match finished {
                 Ok(()) => backoff.reset(),
                 // Fetches that fail together count as one failure.
@@ -288,18 +378,15 @@ impl PartitionWaiters {
         }
     }
 
-    async fn fetch(
-        &self,
-        router: &Router,
-        source: &ResultsPartition,
-        round: Round,
-        not_before: Instant,
-    ) -> (Round, Result<Found, Error>) {
+    async fn fetch(&self, router: &Router, round: Round, not_before: Instant) -> (Round, Result<Found, Error>) {
         if Instant::now() < not_before {
             sleep_until(not_before).await;
         }
-        let is_wanted = |job| self.state().waiters.awaits(job);
-        let found = source.fetch(router, round.from, round.jobs(), round.wait, false, is_wanted).await;
+        let select = |jobs: &[u64]| {
+            let state = self.state();
+            jobs.iter().map(|job| state.waiters.awaits(*job)).collect()
+        };
+        let found = self.source.fetch(router, round.from, round.jobs(), round.wait, false, select).await;
         (round, found)
     }
 }
@@ -323,7 +410,7 @@ impl State {
                 self.waiters.skip_to(details.log_start);
             }
             error if error.is_transient() => return Err(error),
-            error => self.waiters.fail(&error),
+            error => self.waiters.fail(error),
         }
         Ok(())
     }

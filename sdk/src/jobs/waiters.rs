@@ -18,12 +18,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    task::{Poll, Waker},
     time::Duration,
 };
 
 use arqon_proto::wire;
-use bytes::Bytes;
-use tokio::sync::oneshot;
+use slab::Slab;
 
 use crate::{error::Error, event::Event, limits};
 
@@ -32,14 +32,53 @@ use crate::{error::Error, event::Event, limits};
 const WAITS_MS_MAX: [u64; 6] = [10_000, 1_000, 250, 100, 25, 5];
 /// The wait of a poll for new jobs. It doubles with each timeout.
 const WAIT_FIRST: Duration = Duration::from_secs(1);
+/// The memory of more slots is freed when the last waiter leaves.
+const SLOT_COUNT_KEPT: usize = 4_096;
 
 /// A job's original offset, and a number that tells apart the waiters of one offset.
-pub(super) type Key = (u64, u64);
-pub(super) type Reply = oneshot::Sender<Result<Box<Event>, Error>>;
+type Key = (u64, u64);
+
+/// Identifies a waiter until its reply is taken or it is removed.
+#[derive(Clone, Copy)]
+pub(super) struct Ticket {
+    key: Key,
+    slot: usize,
+}
+
+enum Slot {
+    Waiting(Option<Waker>),
+    Found(Box<Event>),
+    Failed(Arc<Error>),
+}
+
+/// One slot for each ticket, so that a wait allocates nothing.
+#[derive(Default)]
+struct Replies {
+    slots: Slab<Slot>,
+    /// The tasks whose slots have been filled.
+    wakers: Vec<Waker>,
+}
+
+impl Replies {
+    fn fill(&mut self, slot: usize, reply: Slot) {
+        if let Slot::Waiting(Some(waker)) = std::mem::replace(&mut self.slots[slot], reply) {
+            self.wakers.push(waker);
+        }
+    }
+
+    fn free(&mut self, slot: usize) -> Slot {
+        let freed = self.slots.remove(slot);
+        if self.slots.is_empty() && self.slots.capacity() > SLOT_COUNT_KEPT {
+            self.slots = Slab::new();
+        }
+        freed
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Waiters {
     all: BTreeMap<Key, Waiter>,
+    replies: Replies,
     /// The waiters with [`Coverage::None`].
     uncovered: BTreeSet<Key>,
     /// Whether the tail is read unfiltered. Only that read then moves the cursor.
@@ -56,7 +95,7 @@ pub(super) struct Waiters {
 struct Waiter {
     /// The topic of its job.
     jobs: Arc<wire::TopicDescription>,
-    reply: Reply,
+    slot: usize,
     /// Its result is not before this offset.
     from: u64,
     coverage: Coverage,
@@ -117,34 +156,48 @@ pub(super) fn is_result_of(result: &Event, jobs: &wire::TopicDescription, offset
         && result.cause.as_ref().is_some_and(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id))
 }
 
-/// Copies a result out of the receive buffer, which a caller who keeps the result would otherwise keep too.
-pub(super) fn detached(result: Event) -> Box<Event> {
-    let payload = Bytes::copy_from_slice(&result.payload);
-    let key = Bytes::copy_from_slice(&result.key);
-    Box::new(Event { payload, key, ..result })
-}
-
 impl Waiters {
     /// Adds a waiter for the job at `offset` of the topic `jobs`. Its result is not before the offset `from`.
-    pub(super) fn add(&mut self, jobs: Arc<wire::TopicDescription>, offset: u64, from: u64, reply: Reply) -> Key {
+    pub(super) fn add(&mut self, jobs: Arc<wire::TopicDescription>, offset: u64, from: u64) -> Ticket {
         let key = (offset, self.next_number);
         self.next_number += 1;
         if !self.follows_tail {
             self.cursor = self.cursor.max(from);
         }
-        self.all.insert(key, Waiter { jobs, reply, from, coverage: Coverage::None });
+        let slot = self.replies.slots.insert(Slot::Waiting(None));
+        self.all.insert(key, Waiter { jobs, slot, from, coverage: Coverage::None });
         self.uncovered.insert(key);
-        key
+        Ticket { key, slot }
     }
 
-    pub(super) fn remove(&mut self, key: Key) {
-        self.all.remove(&key);
-        self.uncovered.remove(&key);
+    /// Takes a waiter's reply, which ends its ticket, or registers `waker` for it.
+    pub(super) fn poll(&mut self, ticket: Ticket, waker: &Waker) -> Poll<Result<Box<Event>, Error>> {
+        if let Slot::Waiting(known) = &mut self.replies.slots[ticket.slot] {
+            known.get_or_insert_with(|| waker.clone()).clone_from(waker);
+            return Poll::Pending;
+        }
+        match self.replies.free(ticket.slot) {
+            Slot::Found(result) => Poll::Ready(Ok(result)),
+            Slot::Failed(error) => Poll::Ready(Err(Arc::unwrap_or_clone(error))),
+            Slot::Waiting(_) => unreachable!("the slot was filled"),
+        }
+    }
+
+    /// The tasks that have got replies. The caller wakes them once it has released its lock.
+    pub(super) fn take_wakers(&mut self) -> Vec<Waker> {
+        std::mem::take(&mut self.replies.wakers)
+    }
+
+    /// Ends a ticket without taking its reply.
+    pub(super) fn remove(&mut self, ticket: Ticket) {
+        self.all.remove(&ticket.key);
+        self.uncovered.remove(&ticket.key);
+        self.replies.free(ticket.slot);
     }
 
     /// The offset up to which results were searched for a waiter; `None` once it has its result.
-    pub(super) fn searched_to(&self, key: Key) -> Option<u64> {
-        self.all.get(&key).map(|waiter| waiter.searched_to(self.cursor))
+    pub(super) fn searched_to(&self, ticket: Ticket) -> Option<u64> {
+        self.all.get(&ticket.key).map(|waiter| waiter.searched_to(self.cursor))
     }
 
     /// Whether a job with this original offset is awaited.
@@ -210,7 +263,12 @@ impl Waiters {
     /// Delivers the `results` of `round`, which has searched up to the offset `next`. Returns how many were awaited.
     ///
     /// `results` must include those of every waiter that an earlier call of [`Self::next_round`] has seen.
-    pub(super) fn finish_round(&mut self, round: &Round, results: Vec<Event>, next: u64) -> usize {
+    pub(super) fn finish_round(
+        &mut self,
+        round: &Round,
+        results: impl IntoIterator<Item = Box<Event>>,
+        next: u64,
+    ) -> usize {
         self.pending.retain(|(number, _)| *number != round.number);
         let count = results.into_iter().map(|result| self.deliver(result)).filter(|was_awaited| *was_awaited).count();
         if round.kind == Kind::Tail || !self.follows_tail {
@@ -238,22 +296,20 @@ impl Waiters {
         count
     }
 
-    fn deliver(&mut self, result: Event) -> bool {
+    fn deliver(&mut self, result: Box<Event>) -> bool {
         let Some(offset) = job_of(&result) else { return false };
         let keys = (offset, 0)..=(offset, u64::MAX);
-        let mut last: Option<Reply> = None;
-        let result = detached(result);
+        let mut last = None;
         for (key, waiter) in self.all.extract_if(keys, |_, waiter| is_result_of(&result, &waiter.jobs, offset)) {
             if waiter.coverage == Coverage::None {
                 self.uncovered.remove(&key);
             }
-            // A send fails if its waiter is in the middle of being dropped.
-            if let Some(reply) = last.replace(waiter.reply) {
-                drop(reply.send(Ok(result.clone())));
+            if let Some(slot) = last.replace(waiter.slot) {
+                self.replies.fill(slot, Slot::Found(result.clone()));
             }
         }
         let Some(last) = last else { return false };
-        drop(last.send(Ok(result)));
+        self.replies.fill(last, Slot::Found(result));
         true
     }
 
@@ -264,9 +320,12 @@ impl Waiters {
     }
 
     /// Fails all waiters.
-    pub(super) fn fail(&mut self, error: &Error) {
+    pub(super) fn fail(&mut self, error: Error) {
+        let error = Arc::new(error);
         self.uncovered.clear();
-        std::mem::take(&mut self.all).into_values().for_each(|waiter| drop(waiter.reply.send(Err(error.clone()))));
+        for waiter in std::mem::take(&mut self.all).into_values() {
+            self.replies.fill(waiter.slot, Slot::Failed(error.clone()));
+        }
     }
 }
 
@@ -280,12 +339,14 @@ mod tests {
     /// Results that one fetch scans.
     const FETCH_COUNT: usize = 700;
 
-    type Receiver = oneshot::Receiver<Result<Box<Event>, Error>>;
+    fn wait(waiters: &mut Waiters, job: u64, from: u64) -> Ticket {
+        waiters.add(Arc::new(wire::TopicDescription { topic: TOPIC.into(), ..Default::default() }), job, from)
+    }
 
-    fn wait(waiters: &mut Waiters, job: u64, from: u64) -> Receiver {
-        let (reply, receiver) = oneshot::channel();
-        waiters.add(Arc::new(wire::TopicDescription { topic: TOPIC.into(), ..Default::default() }), job, from, reply);
-        receiver
+    /// The offset of a waiter's result, if it has one.
+    fn result(waiters: &mut Waiters, ticket: Ticket) -> Option<u64> {
+        let Poll::Ready(reply) = waiters.poll(ticket, Waker::noop()) else { return None };
+        Some(reply.unwrap().offset)
     }
 
     /// Serves a round from `log`, which lists the job of each result. Returns the number of results sent.
@@ -303,7 +364,7 @@ mod tests {
         };
         let results: Vec<Event> = scanned.into_iter().filter(|(_, job)| is_listed(job)).map(result).collect();
         let count = results.len();
-        waiters.finish_round(round, results, next as u64);
+        waiters.finish_round(round, results.into_iter().map(Box::new), next as u64);
         count
     }
 
@@ -318,12 +379,12 @@ mod tests {
         let _open = wait(&mut waiters, 0, 0);
         assert_eq!(rounds(&mut waiters).len(), 1);
         for job in 1..100 {
-            let mut receiver = wait(&mut waiters, job, 0);
+            let ticket = wait(&mut waiters, job, 0);
             let round = waiters.next_round().unwrap();
             assert_eq!((round.jobs(), round.wait), (vec![job], WAIT_FIRST));
             log.push(job);
             serve(&mut waiters, &round, &log);
-            assert!(receiver.try_recv().is_ok());
+            assert_eq!(result(&mut waiters, ticket), Some(job - 1));
             assert!(waiters.next_round().is_none());
         }
     }
@@ -331,12 +392,12 @@ mod tests {
     #[test]
     fn pending_polls_are_bounded_and_slow_jobs_come_to_share_one() {
         let mut waiters = Waiters::default();
-        let mut receivers = Vec::new();
+        let mut tickets = Vec::new();
         let mut pending: Vec<(Duration, Round)> = Vec::new();
         for now_ms in 0..30_000 {
             let now = Duration::from_millis(now_ms);
             if now_ms < 400 {
-                receivers.push(wait(&mut waiters, now_ms, 0));
+                tickets.push(wait(&mut waiters, now_ms, 0));
             }
             for (_, round) in pending.extract_if(.., |(deadline, _)| *deadline <= now) {
                 serve(&mut waiters, &round, &[]);
@@ -358,7 +419,7 @@ mod tests {
             order.chunks_mut(random.random_range(1..4_000)).for_each(|part| part.shuffle(&mut random));
             results.chunks_mut(random.random_range(1..4_000)).for_each(|part| part.shuffle(&mut random));
             let mut waiters = Waiters::default();
-            let mut receivers = Vec::new();
+            let mut tickets = Vec::new();
             let mut written = 0;
             let add_max = random.random_range(50..900);
             let write_max = random.random_range(50..900);
@@ -366,14 +427,14 @@ mod tests {
             for round_count in 0.. {
                 assert!(round_count < 1_000, "seed {seed}: the search makes no progress");
                 pending.extend(rounds(&mut waiters).into_iter().map(|round| (round, written)));
-                if pending.is_empty() && receivers.len() == order.len() {
+                if pending.is_empty() && tickets.len() == order.len() {
                     break;
                 }
                 // Jobs are added and finish while the fetch is in flight.
-                for job in order.iter().skip(receivers.len()).take(random.random_range(0..add_max)) {
+                for job in order.iter().skip(tickets.len()).take(random.random_range(0..add_max)) {
                     let at = results.iter().position(|other| other == job).unwrap();
                     let from = random.random_range(0..=at.min(written)) as u64;
-                    receivers.push((at as u64, wait(&mut waiters, *job, from)));
+                    tickets.push((at as u64, wait(&mut waiters, *job, from)));
                 }
                 written = (written + random.random_range(0..write_max)).min(results.len());
                 // Responses arrive in any order, and some fetches fail.
@@ -386,8 +447,8 @@ mod tests {
                     }
                 }
             }
-            for (at, mut receiver) in receivers {
-                assert_eq!(receiver.try_recv().unwrap().unwrap().offset, at, "seed {seed}");
+            for (at, ticket) in tickets {
+                assert_eq!(result(&mut waiters, ticket), Some(at), "seed {seed}");
             }
         }
     }
@@ -398,15 +459,15 @@ mod tests {
         let mut log = Vec::new();
         let mut sent_count = 0;
         // One job never finishes, and every search starts at offset 0.
-        let mut receivers: Vec<_> = (0..2_000).map(|job| wait(&mut waiters, job, 0)).collect();
+        let mut tickets: Vec<_> = (0..2_000).map(|job| wait(&mut waiters, job, 0)).collect();
         for step in 0..200 {
-            receivers.extend((0..100).map(|job| wait(&mut waiters, 2_000 + step * 100 + job, 0)));
+            tickets.extend((0..100).map(|job| wait(&mut waiters, 2_000 + step * 100 + job, 0)));
             log.extend((1..=100).map(|job| step * 100 + job));
             for round in rounds(&mut waiters) {
                 sent_count += serve(&mut waiters, &round, &log);
             }
         }
-        assert!(receivers[19_000].try_recv().is_ok());
+        assert!(result(&mut waiters, tickets[19_000]).is_some());
         assert!(sent_count <= 2 * log.len(), "{sent_count} results were sent for {}", log.len());
     }
 }

@@ -138,6 +138,8 @@ pub(super) struct Accumulator {
     unresolved: VecDeque<Arc<Outcome>>,
     /// The number of in-flight batches after the last call of `next`.
     in_flight: usize,
+    /// Whether the last batch had at least [`limits::BULK_COUNT`] events.
+    is_bulk: bool,
     closed: bool,
     /// The topic has more partitions: events go to the next layout.
     is_superseded: bool,
@@ -178,6 +180,7 @@ impl Accumulator {
             full: VecDeque::new(),
             unresolved: VecDeque::new(),
             in_flight: 0,
+            is_bulk: false,
             closed: false,
             is_superseded: false,
         }
@@ -234,7 +237,7 @@ impl Accumulator {
         let send_now = match self.in_flight {
             _ if send_now => SendAt::Now,
             in_flight if !self.may_be_eager(in_flight) => SendAt::Later,
-            0 => SendAt::Now,
+            0 if !self.is_bulk => SendAt::Now,
             _ => SendAt::Soon,
         };
         (delivery, send_now)
@@ -242,7 +245,8 @@ impl Accumulator {
 
     /// Whether a batch may skip the linger, given `in_flight` batches in flight for its partition.
     fn may_be_eager(&self, in_flight: usize) -> bool {
-        in_flight < limits::EAGER_DEPTH && self.layout.in_flight() < limits::EAGER_COUNT_MAX
+        let depth = if self.is_bulk { 1 } else { limits::EAGER_DEPTH };
+        in_flight < depth && self.layout.in_flight() < limits::EAGER_COUNT_MAX
     }
 
     fn open(&mut self) -> &mut OpenBatch {
@@ -273,7 +277,10 @@ impl Accumulator {
         if let Some(open) = &mut self.open {
             open.send_now = true;
         }
-        self.unresolved.iter().filter(|outcome| !outcome.is_known()).cloned().collect()
+        // The next layout lists the batches that have moved there.
+        let is_pending =
+            |outcome: &&Arc<Outcome>| if self.is_superseded { !outcome.is_known() } else { !outcome.is_final() };
+        self.unresolved.iter().filter(is_pending).cloned().collect()
     }
 
     /// Stops accepting events and returns the unsent batches.
@@ -294,7 +301,7 @@ impl Accumulator {
 }
 
 fn drop_resolved(unresolved: &mut VecDeque<Arc<Outcome>>) {
-    while unresolved.front().is_some_and(|oldest| oldest.is_known()) {
+    while unresolved.front().is_some_and(|oldest| oldest.is_final()) {
         unresolved.pop_front();
     }
 }
@@ -314,7 +321,8 @@ impl BatchSource for Accumulator {
             if send_now { self.take_open(is_full) } else { None }
         });
         self.in_flight = in_flight + usize::from(next.is_some());
-        if next.is_some() {
+        if let Some(next) = &next {
+            self.is_bulk = next.builder.record_count() as usize >= limits::BULK_COUNT;
             self.layout.batch_sent();
         }
         next
@@ -473,6 +481,25 @@ impl BatchWaiter for SentBatch {
         });
         let event_refs = event_refs.collect();
         std::mem::replace(outcome, rest.clone()).move_to(event_refs);
+    }
+
+    fn split(&mut self, parts: &[Batch]) -> Option<Vec<Box<dyn BatchWaiter>>> {
+        let mut waiters = Vec::<Box<dyn BatchWaiter>>::new();
+        let mut event_refs = Vec::new();
+        for part in parts {
+            let outcome = self.resolver.outcome.at(0).own_outcome();
+            event_refs.extend((0..part.header.record_count).map(|index| outcome.event_ref(index)));
+            let resolver = Resolver { shared: self.resolver.shared.clone(), outcome, was_reported: false };
+            let size = part.header.records_size_plain as usize;
+            self.size -= size;
+            self.layout.batch_sent();
+            waiters.push(Box::new(Self { layout: self.layout.clone(), resolver, size, sent_at: self.sent_at }));
+        }
+        // What is left is the space of events that a policy has blocked.
+        self.resolver.shared.buffer_space.add_permits(std::mem::take(&mut self.size));
+        self.layout.batch_resolved();
+        self.resolver.outcome.move_to(event_refs);
+        Some(waiters)
     }
 
     fn needs_repartition(self: Box<Self>, batch: Batch) {

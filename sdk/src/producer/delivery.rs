@@ -101,6 +101,15 @@ impl Outcome {
         self.known.get().is_some()
     }
 
+    /// Whether the outcome is known, and so are those of the batches that its events have moved to.
+    pub(crate) fn is_final(&self) -> bool {
+        match self.known.get() {
+            None => false,
+            Some(Known::Resolved(_)) => true,
+            Some(Known::Moved(event_refs)) => event_refs.iter().rev().all(|moved| moved.outcome.is_final()),
+        }
+    }
+
     /// Whether the producer shut down before the outcome was known.
     pub(crate) fn is_closed(&self) -> bool {
         matches!(self.known.get(), Some(Known::Resolved(Err(Error::Closed))))

@@ -21,9 +21,11 @@ mod epoch;
 mod item;
 mod quota;
 mod response;
+mod split;
 
 pub(crate) use epoch::{EpochSource, Sequencing};
 pub(crate) use item::{BatchWaiter, Item, Payload};
+pub(crate) use split::parts_of;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -169,6 +171,8 @@ pub(crate) struct InFlight {
     throttled_deadline: Option<Instant>,
     /// Since when the stored-bytes quota has refused every batch.
     full_since: Option<Instant>,
+    /// Set after a policy has been too slow for a batch.
+    part_limit: Option<split::PartLimit>,
     sink: InputSink,
     new_futures: Vec<BoxFuture<'static, Input>>,
 }
@@ -209,6 +213,7 @@ impl InFlight {
             stall: None,
             throttled_deadline: None,
             full_since: None,
+            part_limit: None,
             sink,
             new_futures: Vec::new(),
         }
@@ -417,6 +422,7 @@ impl InFlight {
 
     /// Does whatever the state allows without waiting.
     pub(crate) fn pump(&mut self) {
+        self.split_large_batches();
         self.expire();
         self.settle_front();
         if let Phase::Draining(pause) = self.phase
@@ -486,7 +492,8 @@ impl InFlight {
         if self.reported_count > 0 && self.sent_count() >= self.window {
             return None;
         }
-        for (index, slot) in self.slots.iter().enumerate() {
+        // The parts of a split batch may exceed the window.
+        for (index, slot) in self.slots.iter().enumerate().take(self.window + self.reported_count) {
             match slot.state {
                 // Until the new epoch starts, only resend batches that may be stored in the current one.
                 State::Waiting if self.renumber && !slot.maybe_written => {}

@@ -73,21 +73,20 @@ impl Shared {
         let grant =
             Arc::new(Grant::new(queue_partition, replay, &granted, self.isolation.clone(), self.gateway.clone()));
         let origin = Origin { topic: self.topic.clone(), tenant: self.session.router.tenant(), partition };
-        let mut events = Vec::with_capacity(granted.len());
-        let is_granted = |offset| granted.binary_search_by_key(&offset, |lease| lease.offset).is_ok();
+        let mut jobs = Vec::with_capacity(granted.len());
+        let mut leases = (0..).zip(granted).peekable();
         for batch in split_batches(payload, &what)? {
-            let mut of_batch = Events::new(origin.clone(), &batch).map_err(bad_data)?;
+            let mut events = Events::new(origin.clone(), &batch).map_err(bad_data)?;
             let mut expiries = Expiries::new(&batch);
-            while let Some(event) = of_batch.next(is_granted).map_err(bad_data)? {
+            let end = batch.header.next_offset().0;
+            while let Some((index, lease)) = leases.next_if(|(_, lease)| lease.offset < end) {
+                if lease.offset < batch.header.base_offset.0 {
+                    continue;
+                }
+                let Some(event) = events.next(|offset| offset == lease.offset).map_err(bad_data)? else { break };
                 let expires_at = expiries.of(&event).map_err(bad_data)?.filter(|_| is_live);
-                events.push((event, expires_at));
+                jobs.push(Job::new(event, lease, grant.clone(), index, self.clone(), expires_at));
             }
-        }
-        let mut jobs = Vec::with_capacity(events.len());
-        let mut leases = granted.into_iter().enumerate();
-        for (event, expires_at) in events {
-            let Some((index, lease)) = leases.find(|(_, lease)| lease.offset == event.offset) else { break };
-            jobs.push(Job::new(event, lease, grant.clone(), index as u32, self.clone(), expires_at));
         }
         if jobs.len() < grant.count() {
             // Nothing can be done without their events, so let the leases expire.

@@ -21,7 +21,7 @@ use super::{
     orphans,
     pulse::{Cost, Pulse, Refusal},
     reporter::{Reporter, truncated},
-    result_writer::{BatchKey, PendingResult},
+    result_queue::{Completion, QueuedResult, Stored},
     settlement::{SettleRequest, Settlement},
     shared::Shared,
 };
@@ -138,10 +138,9 @@ impl Job {
     }
 
     /// Records that the application gets the job now.
-    pub(crate) fn delivered(mut self, now: tokio::time::Instant) -> Self {
+    pub(crate) fn mark_delivered(&mut self, now: tokio::time::Instant) {
         self.grant.mark_delivered(self.index);
         self.delivered_at = Some(now);
-        self
     }
 
     /// The job's grant, and the index of its lease in it.
@@ -293,79 +292,119 @@ impl Job {
     /// If the result exceeds a limit or the write fails, the job stays leased and can be completed with another result.
     /// [`Error::LeaseLost`] if it was already settled. `AUTHORIZATION_DENIED` if the token lacks a permission for the
     /// result, or lacked one for an artifact before a failed result: the worker stops, and no attempt is consumed.
-    pub async fn complete(&self, results_topic: &str, result: NewEvent) -> Result<Completed, Error> {
-        if self.grant.has_ended(self.index) {
-            return Err(Error::LeaseLost);
+    #[expect(clippy::manual_async_fn, reason = "the future of an `async fn` holds a second copy of each argument")]
+    pub fn complete(
+        &self,
+        results_topic: &str,
+        mut result: NewEvent,
+    ) -> impl Future<Output = Result<Completed, Error>> {
+        // A worker may hold thousands of these futures, so the steps that few jobs need are boxed.
+        async move {
+            if self.grant.has_ended(self.index) {
+                return Err(Error::LeaseLost);
+            }
+            let results_topic = self.replay().map_or(results_topic, |replay| &replay.results_topic);
+            if results_topic.is_empty() || results_topic != self.shared.results_topic {
+                arqon_proto::check_topic(results_topic).map_err(invalid_name)?;
+            }
+            let mut outcome = self.prepare_result(&mut result)?;
+            let run_time = self.delivered_at.map(|at| at.elapsed()).unwrap_or_default();
+            let is_large = result.payload.len() > limits::PAYLOAD_SIZE_MAX;
+            if is_large || self.grant.exclusive.is_some() || self.unflushed_reporter().is_some() {
+                Box::pin(self.send_before_result(&mut result, &mut outcome)).await?;
+            }
+            let queued = self.queue_result(results_topic, &result, outcome, run_time)?;
+            match queued.stored().await {
+                Ok(Stored { offset, is_settled, transfer }) => {
+                    transfer.into_iter().for_each(|transfer| _ = self.transfer.set(transfer));
+                    if is_settled {
+                        self.grant.end(self.index);
+                    } else {
+                        Box::pin(self.ack_stored()).await;
+                    }
+                    Ok(Completed { offset: Some(offset), duplicate: false })
+                }
+                Err(error) => Box::pin(self.on_result_refused(&result, error)).await,
+            }
         }
-        let results_topic = self.replay().map_or(results_topic, |replay| &replay.results_topic);
-        arqon_proto::check_topic(results_topic).map_err(invalid_name)?;
-        let id = result.id.unwrap_or_else(|| Uuid::now_v7().into_bytes());
-        let (result, mut outcome) = result.take_outcome()?;
+    }
+
+    /// Gives a result its id and trace context, and returns the outcome for its stamp.
+    fn prepare_result(&self, result: &mut NewEvent) -> Result<wire::Outcome, Error> {
+        result.id.get_or_insert_with(|| Uuid::now_v7().into_bytes());
+        let outcome = result.take_outcome()?;
         if outcome == wire::Outcome::Failed
             && let Some(denied) = self.shared.denial.explains_failure()
         {
             return Err(denied);
         }
-        let result = inherit_trace(&self.event, NewEvent { id: Some(id), ..result });
-        let result = match result.payload.len() > limits::PAYLOAD_SIZE_MAX {
-            true => {
-                // The Spine cannot infer the outcome from an artifact.
-                if !arqon_proto::Outcome::of(outcome, &result.schema, &result.payload).is_success() {
-                    outcome = wire::Outcome::Failed;
-                }
-                // Boxed, to keep the future of an ordinary result small.
-                Box::pin(super::large_payloads::store(&self.shared, result)).await?
+        inherit_trace(&self.event, result);
+        Ok(outcome)
+    }
+
+    /// Sends what a reader of the result must find: its large payload, the cost of a pulse, and the job's reports.
+    async fn send_before_result(&self, result: &mut NewEvent, outcome: &mut wire::Outcome) -> Result<(), Error> {
+        let has_failed = !arqon_proto::Outcome::of(*outcome, &result.schema, &result.payload).is_success();
+        if result.payload.len() > limits::PAYLOAD_SIZE_MAX {
+            // The Spine cannot infer the outcome from an artifact.
+            if has_failed {
+                *outcome = wire::Outcome::Failed;
             }
-            false => result,
-        };
-        let size = result.checked(|record| record.encoded_size())?;
-        let batch_key =
-            BatchKey { results_topic: results_topic.to_owned(), queue_partition: self.grant.queue_partition.clone() };
-        // Report the pulse first, so that a client that has read the result finds the actual cost in the budget.
+            *result = super::large_payloads::store(&self.shared, std::mem::take(result)).await?;
+        }
+        result.checked(|_| ())?;
         if let Some(lease) = &self.grant.exclusive {
-            Box::pin(lease.reported()).await;
-            lease.state().has_failed = !arqon_proto::Outcome::of(outcome, &result.schema, &result.payload).is_success();
+            lease.reported().await;
+            lease.state().has_failed = has_failed;
         }
-        let token = self.token.clone();
-        let run_time = self.delivered_at.map(|at| at.elapsed()).unwrap_or_default();
         if let Some(reporter) = self.unflushed_reporter() {
-            Box::pin(reporter.flush()).await;
+            reporter.flush().await;
         }
-        let link = orphans::link_of(&result).filter(|_| self.replay().is_none());
-        let (reply, written) = oneshot::channel();
-        let lease = self.grant.reference(self.index);
-        self.shared.queue_result(PendingResult { batch_key, token, lease, result, outcome, run_time, size, reply });
-        // One response wakes hundreds of these futures, often in one task. Tokio's budget would let only 128 of them
-        // proceed, and the task would poll all the others in vain each time.
-        let written = unconstrained(written).await.unwrap_or(Err(Error::Closed));
-        if let (Some(link), Err(Error::Server { code: ErrorCode::Duplicate | ErrorCode::LeaseLost, .. })) =
-            (&link, &written)
+        Ok(())
+    }
+
+    fn queue_result(
+        &self,
+        results_topic: &str,
+        result: &NewEvent,
+        outcome: wire::Outcome,
+        run_time: Duration,
+    ) -> Result<QueuedResult, Error> {
+        let completion =
+            Completion { token: self.token.clone(), lease: self.grant.reference(self.index), outcome, run_time };
+        result.checked(|record| {
+            self.shared.results.add(results_topic, &self.grant.queue_partition, &record, completion)
+        })?
+    }
+
+    async fn on_result_refused(&self, result: &NewEvent, error: Error) -> Result<Completed, Error> {
+        if let Error::Server { code: ErrorCode::Duplicate | ErrorCode::LeaseLost, .. } = &error
+            && let Some(link) = orphans::link_of(result).filter(|_| self.replay().is_none())
         {
-            Box::pin(orphans::cancel_if_orphaned(&self.shared.session, &self.event, link)).await;
+            orphans::cancel_if_orphaned(&self.shared.session, &self.event, &link).await;
         }
-        let completed = match written {
-            Ok(stored) => {
-                stored.transfer.into_iter().for_each(|transfer| _ = self.transfer.set(transfer));
-                if stored.is_settled {
-                    self.grant.end(self.index);
-                }
-                Completed { offset: Some(stored.offset), duplicate: false }
+        match error {
+            Error::Server { code: ErrorCode::Duplicate, details, .. } => {
+                let offset = details.duplicates.first().and_then(|known| known.offset);
+                let completed = self.identify_duplicate(&result.id.unwrap_or_default(), offset).await;
+                self.ack_stored().await;
+                Ok(completed)
             }
-            Err(Error::Server { code: ErrorCode::Duplicate, details, .. }) => {
-                Box::pin(self.identify_duplicate(&id, details.duplicates.first().and_then(|known| known.offset))).await
-            }
-            Err(Error::Server { code: ErrorCode::LeaseLost, .. }) => return Err(Error::LeaseLost),
-            Err(error) if error.is_denied() => return Err(self.shared.denial.set(error)),
-            Err(error) => return Err(error),
-        };
+            Error::Server { code: ErrorCode::LeaseLost, .. } => Err(Error::LeaseLost),
+            error if error.is_denied() => Err(self.shared.denial.set(error)),
+            error => Err(error),
+        }
+    }
+
+    /// Acknowledges a job whose result is stored.
+    async fn ack_stored(&self) {
         if !self.grant.has_ended(self.index)
-            && let Err(error) = Box::pin(self.settle(Settlement::Ack)).await
+            && let Err(error) = self.settle(Settlement::Ack).await
         {
-            // The result is stored, so a worker that gets the job again will find it done.
+            // A worker that gets the job again will find it done.
             self.grant.end(self.index);
             tracing::debug!(job = ?self, %error, "the result is stored, but the ack failed");
         }
-        Ok(completed)
     }
 
     /// Checks whether an already stored result is our own write of `id`, whose receipt was lost. If that cannot be
@@ -390,8 +429,8 @@ impl Job {
     ///
     /// # Errors
     /// Same as [`Job::complete`].
-    pub async fn finish(&self, result: NewEvent) -> Result<Completed, Error> {
-        self.complete(&self.shared.results_topic, result).await
+    pub fn finish(&self, result: NewEvent) -> impl Future<Output = Result<Completed, Error>> {
+        self.complete(&self.shared.results_topic, result)
     }
 
     /// Marks the job as done without a result.
@@ -515,19 +554,17 @@ impl Job {
     }
 }
 
-fn inherit_trace(job: &Event, mut result: NewEvent) -> NewEvent {
+fn inherit_trace(job: &Event, result: &mut NewEvent) {
     let headers_left = limits::HEADER_COUNT_MAX.saturating_sub(result.headers.len());
     // A Kafka producer's headers may be longer.
     let fits = |value: &str| value.len() <= limits::HEADER_VALUE_SIZE_MAX;
-    if headers_left == 0 || !result.traceparent.is_empty() || !fits(&job.traceparent) {
-        return result;
+    if job.traceparent.is_empty() || headers_left == 0 || !result.traceparent.is_empty() || !fits(&job.traceparent) {
+        return;
     }
     result.traceparent.clone_from(&job.traceparent);
-    let is_free =
-        headers_left > 1 && !job.traceparent.is_empty() && result.headers.iter().all(|(name, _)| name != TRACESTATE);
+    let is_free = headers_left > 1 && result.headers.iter().all(|(name, _)| name != TRACESTATE);
     let state = job.headers.get(TRACESTATE).filter(|state| is_free && fits(state));
     result.headers.extend(state.map(|state| (TRACESTATE.to_owned(), state.clone())));
-    result
 }
 
 fn delay_ms(delay: Duration) -> Result<u32, Error> {
@@ -567,6 +604,8 @@ async fn settle(jobs: &[impl Borrow<Job>], settlement: Settlement) -> Vec<Result
         reply: Some(reply),
         releases_slots: false,
     });
+    // One response wakes hundreds of these futures, often in one task. Tokio's budget would let only 128 of them proceed,
+    // and the task would poll all the others in vain each time.
     let outcome = unconstrained(outcome).await.unwrap_or(Err(Error::Closed));
     let of_job = |job: &Job| {
         let outcome = match &outcome {

@@ -19,7 +19,7 @@ use super::{
     next_jobs::NextJobs,
     options::{Replays, WorkerOptions},
     reporter::Destination,
-    result_writer::PendingResult,
+    result_queue::ResultQueue,
     second_group::SecondGroup,
     settlement::{SettleRequest, Settlement},
 };
@@ -44,7 +44,7 @@ pub(crate) struct Shared {
     /// Job slots. Each job holds one until it is dropped.
     pub(super) slots: Arc<Semaphore>,
     pub(super) settlements: mpsc::UnboundedSender<SettleRequest>,
-    pub(super) results: mpsc::UnboundedSender<PendingResult>,
+    pub(super) results: Arc<ResultQueue>,
     pub(super) isolation: Arc<Isolation>,
     /// Set for an exclusive queue.
     pub(super) gateway: Option<Arc<Gateway>>,
@@ -72,6 +72,12 @@ pub(crate) struct Shared {
     pub(super) next_jobs: NextJobs,
     /// Ends the poller's current watches.
     pub(super) watches_cancelled: watch::Sender<()>,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.results.close();
+    }
 }
 
 impl Shared {
@@ -106,12 +112,6 @@ impl Shared {
     /// See [`Leases::report_starts`].
     pub(super) async fn report_starts(&self, starting: &VecDeque<Job>, count: usize) -> Result<(), Error> {
         self.leases.report_starts(&self.session.router, &self.queue, starting.range(..count).map(Job::lease)).await
-    }
-
-    /// Queues a result.
-    pub(crate) fn queue_result(&self, result: PendingResult) {
-        // During runtime shutdown the waiter sees the reply channel close.
-        let _ = self.results.send(result);
     }
 
     /// Queues a settlement; there are never more than jobs held.

@@ -112,7 +112,9 @@ pub(crate) fn evaluate_batch(
         Ok(()) => {}
         Err(Abort::TimedOut) => {
             let reason = format!("evaluating {count} events took too long; publish smaller batches");
-            return (BatchVerdict::unevaluated(state, count, reason), wasted);
+            // Smaller batches would not help against events that exceed a limit.
+            let is_too_slow = wasted <= WASTED_TIME_MAX;
+            return (BatchVerdict { is_too_slow, ..BatchVerdict::unevaluated(state, count, reason) }, wasted);
         }
         Err(Abort::Engine(failure)) => return (BatchVerdict::engine_failed(failure.0), wasted),
         Err(Abort::Decode(error)) => return (BatchVerdict::unevaluated(state, count, error.to_string()), wasted),

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -12,12 +12,12 @@ use arqon_proto::{
 };
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::{OnceCell, OwnedSemaphorePermit, Semaphore},
+    sync::{OnceCell, OwnedSemaphorePermit},
     task::{block_in_place, spawn_blocking},
     time::{sleep_until, timeout},
 };
 
-use crate::{Input, Policy, Settings, batches::evaluate_batch};
+use crate::{Input, Policy, Settings, batches::evaluate_batch, cpu_shares::CpuShares};
 
 /// Maximum number of cached policies. Above it, those not used recently are evicted.
 const CACHED_COUNT_MAX: usize = 200;
@@ -34,16 +34,11 @@ const RELOAD_DELAY: Duration = Duration::from_secs(1);
 /// Failures of the engine are logged at most once in this time for each policy.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Concurrent evaluations per tenant, leaving one CPU for others. Cached, because querying the CPU count reads files.
-static PERMIT_COUNT: LazyLock<usize> =
-    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |count| (count.get() - 1).max(1)));
-
 /// Evaluates batches against the policies of all tenants.
 #[derive(Default)]
 pub struct Evaluator {
     cache: Mutex<HashMap<String, Arc<CachedPolicy>>>,
-    /// Limits concurrent evaluations for each tenant that has one running.
-    permits: Mutex<HashMap<String, Arc<Semaphore>>>,
+    cpus: CpuShares,
 }
 
 /// A cached policy, compiled or still compiling.
@@ -84,6 +79,10 @@ impl CachedPolicy {
         loaded.await.cloned()
     }
 
+    fn has_been_paused(&self) -> bool {
+        self.paused_until.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
     /// The end of the policy's latest pause, if that is after `moment`.
     fn paused_after(&self, moment: Instant) -> Option<Instant> {
         let until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
@@ -117,6 +116,14 @@ impl Evaluator {
             self.handle_failure(&cached, &state, reason);
         }
         loaded.map(drop)
+    }
+
+    /// Compiles a policy before its first batch, unless that would evict another.
+    pub async fn preload(&self, state: Arc<PolicyState>) {
+        if self.cache.lock().unwrap_or_else(PoisonError::into_inner).len() < CACHED_COUNT_MAX {
+            // The first evaluation tries again, and reports a failure to its producer.
+            let _loaded = self.check(state).await;
+        }
     }
 
     /// Evaluates a policy on the events of `batch`, which are being published to `topic`.
@@ -208,22 +215,14 @@ impl Evaluator {
     /// Waits for the policy's pause to end and for a tenant permit. The pause does not delay the tenant's other
     /// policies.
     async fn permit(&self, cached: &CachedPolicy, tenant: &str) -> OwnedSemaphorePermit {
-        let permits = self.permits(tenant);
         loop {
             if let Some(until) = cached.paused_after(Instant::now()) {
                 sleep_until(until.into()).await;
             }
-            let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+            let permit = self.cpus.acquire(tenant, cached.has_been_paused()).await;
             if cached.paused_after(Instant::now()).is_none() {
                 return permit;
             }
         }
-    }
-
-    fn permits(&self, tenant: &str) -> Arc<Semaphore> {
-        let mut permits = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
-        permits.retain(|_, permits| Arc::strong_count(permits) > 1);
-        let new = || Arc::new(Semaphore::new(*PERMIT_COUNT));
-        permits.entry(tenant.to_owned()).or_insert_with(new).clone()
     }
 }

@@ -22,6 +22,7 @@
 mod batches;
 mod builtins;
 mod bundle;
+mod cpu_shares;
 mod decision;
 mod engine;
 mod evaluation;

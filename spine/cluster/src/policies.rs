@@ -15,6 +15,7 @@ use arqon_spine_core::{
 use tokio::sync::Semaphore;
 
 use self::verdicts::VerdictLog;
+use crate::routing::Router;
 
 /// Maximum number of concurrent batches evaluated only to report their verdicts.
 const SHADOW_COUNT_MAX: usize = 64;
@@ -50,6 +51,24 @@ impl Policies {
                 error(ErrorKind::Overloaded, format_args!("cannot load policy {:?}: {cause}", policy.name))
             }
         })
+    }
+
+    /// Preloads the policies that are bound now, and those that are bound later, one at a time.
+    pub async fn preload_bound(&self, router: &Router) {
+        let Some(engine) = &self.engine else { return std::future::pending().await };
+        let mut published = router.metadata.watch();
+        loop {
+            let seen = published.borrow_and_update().clone();
+            let (_, bindings) = seen.state.list_policies(None);
+            for binding in bindings {
+                if let Ok(policy) = seen.state.policy(&binding.tenant, &binding.policy) {
+                    engine.preload(policy.clone()).await;
+                }
+            }
+            if published.wait_for(|next| !next.state.has_same_policies(&seen.state)).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Evaluates a policy on a batch, or reports that this node has no evaluator.

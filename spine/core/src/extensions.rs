@@ -19,6 +19,11 @@ pub trait PolicyEngine: Send + Sync + 'static {
 
     /// Checks that a policy is usable. The error distinguishes a bad module from a failure of the engine.
     fn load(&self, policy: Arc<wire::PolicyState>) -> BoxFuture<'static, Result<(), PolicyError>>;
+
+    /// Prepares a policy that is bound to topics, so that its first batch does not wait.
+    fn preload(&self, _policy: Arc<wire::PolicyState>) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// Fetches signing keys from identity providers.

@@ -236,8 +236,14 @@ impl Components {
             let router = router.clone();
             async move { policies.verdicts.run(&router).await }
         };
+        let policy_loader = {
+            let policies = policies.clone();
+            let router = router.clone();
+            async move { policies.preload_bound(&router).await }
+        };
         let supervisor = host.supervisor();
         let mut tasks = vec![
+            supervisor.spawn("policy loader", policy_loader),
             supervisor.spawn(
                 "metadata duties",
                 metadata.clone().run_duties(configured.clone(), config.storage.metadata_entries_max),

@@ -1,14 +1,15 @@
 //! Entries that the leader has proposed in its term but not yet applied. They let it validate a pipelined batch as if
 //! the preceding batches were committed.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use arqon_proto::{Batch, BatchKind, Header, Offset, ProducerStamp, Term, decode_stamps, limits, wire::Stamps};
+use roaring::RoaringTreemap;
 
 use super::{
     PartitionState, Rejection,
     derived::{DerivedInFlight, Origin, Predecessor, SequenceCheck},
-    results::{JobScope, by_source},
+    results::{JobScope, by_source, runs},
 };
 
 /// A producer's batches in flight.
@@ -26,13 +27,13 @@ pub(crate) struct InFlightProducer {
 #[derive(Debug, Default)]
 pub(crate) struct InFlightScope {
     floor: u64,
-    offsets: HashSet<u64>,
+    offsets: RoaringTreemap,
 }
 
 impl InFlightScope {
     /// Whether the job at `offset` will count as having a result once the in-flight batches are applied.
     pub(crate) fn contains(&self, offset: u64) -> bool {
-        offset < self.floor || self.offsets.contains(&offset)
+        offset < self.floor || self.offsets.contains(offset)
     }
 }
 
@@ -198,7 +199,7 @@ impl InFlight {
             for (source, offsets) in by_source(stamps) {
                 let scope = self.results.entry(JobScope::from(source)).or_default();
                 scope.floor = scope.floor.max(source.acked_floor);
-                scope.offsets.extend(offsets);
+                runs(&offsets).for_each(|run| _ = scope.offsets.insert_range(run));
             }
         }
         let base_offset = Offset(self.next_offset);
@@ -258,9 +259,7 @@ impl InFlight {
         for (source, offsets) in stamps.map(by_source).unwrap_or_default() {
             let scope = JobScope::from(source);
             if let Some(flight) = self.results.get_mut(&scope) {
-                offsets.iter().for_each(|offset| {
-                    flight.offsets.remove(offset);
-                });
+                runs(&offsets).for_each(|run| _ = flight.offsets.remove_range(run));
                 if flight.offsets.is_empty() {
                     self.results.remove(&scope);
                 }

@@ -1,5 +1,7 @@
 //! A set of offsets above a floor.
 
+use std::ops::RangeInclusive;
+
 use arqon_proto::DecodeError;
 use bytes::Bytes;
 use roaring::RoaringTreemap;
@@ -33,6 +35,11 @@ impl Offsets {
     /// Adds `offset`; false when it was there.
     pub(crate) fn insert(&mut self, offset: u64) -> bool {
         offset >= self.floor && self.above.insert(offset)
+    }
+
+    /// Like [`Self::insert`] for each offset, except that nothing is added if the run starts below the floor.
+    pub(crate) fn insert_run(&mut self, run: RangeInclusive<u64>) -> bool {
+        *run.start() >= self.floor && self.above.insert_range(run.clone()) == run.end() - run.start() + 1
     }
 
     /// Adds `first..end`.

@@ -2,7 +2,7 @@
 //! job, and the sequence is the job's offset. Jobs below the queue's floor are settled, so further results for them
 //! are duplicates.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use arqon_proto::limits::RESULT_SCOPE_COUNT_MAX;
 use arqon_proto::planted::{self, Bug};
@@ -73,6 +73,11 @@ pub(crate) fn by_source(stamps: &Stamps) -> Vec<(&StampSource, Vec<u64>)> {
     out
 }
 
+/// The runs of consecutive offsets, which cost a bitmap no more than single ones.
+pub(crate) fn runs(offsets: &[u64]) -> impl Iterator<Item = RangeInclusive<u64>> {
+    offsets.chunk_by(|one, next| one.checked_add(1) == Some(*next)).map(|run| run[0]..=run[run.len() - 1])
+}
+
 impl Results {
     /// Whether the leader may propose results with these stamps.
     pub(crate) fn check(&self, stamps: &Stamps, in_flight: &InFlightResults) -> Result<(), Rejection> {
@@ -112,20 +117,19 @@ impl Results {
         // Floors are raised after all records, as the leader's check saw them.
         for (source, offsets) in by_source(stamps) {
             let scope = self.scopes.entry(JobScope::from(source)).or_default();
-            for offset in offsets {
-                let is_new = scope.jobs.insert(offset);
-                if source.handover_to.is_some() {
-                    scope.handover_end = scope.handover_end.max(offset.saturating_add(1));
-                }
-                if source.cancelled {
-                    scope.cancelled.insert(offset);
-                }
+            for run in runs(&offsets) {
+                let is_new = scope.jobs.insert_run(run.clone());
                 assert!(
                     is_new || planted::has(Bug::UnfencedLease),
-                    "a second result of job {} of {} was committed",
-                    offset,
+                    "a second result of a job in {run:?} of {} was committed",
                     source.topic
                 );
+                if source.handover_to.is_some() {
+                    scope.handover_end = scope.handover_end.max(run.end().saturating_add(1));
+                }
+                if source.cancelled {
+                    scope.cancelled.insert_range(run);
+                }
             }
         }
         for source in &stamps.sources {

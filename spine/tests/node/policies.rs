@@ -1,7 +1,10 @@
 //! Policies apply to every write to a topic, from any source. A fake evaluator matches words in the payload.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering},
+};
 
 use arqon_proto::{Batch, BatchBuilder, BatchVerdict, Record, records, wire};
 use arqon_sdk::{Client, ConsumerOptions, NewEvent, Options, ProducerOptions, wire::ErrorCode};
@@ -9,8 +12,15 @@ use arqon_spine::{Extensions, Node, PolicyEngine};
 use arqon_test_cluster::{Cluster, authorized, until};
 use futures_util::{FutureExt, future::BoxFuture};
 
+/// A batch with more events takes too long.
+const BATCH_COUNT_MAX: u32 = 50;
+
 /// Blocks `bad`, quarantines `odd` and masks `secret`.
-struct Words;
+#[derive(Default)]
+struct Words {
+    preload_count: AtomicU32,
+    too_slow_count: AtomicU32,
+}
 
 impl PolicyEngine for Words {
     fn evaluate(
@@ -19,6 +29,11 @@ impl PolicyEngine for Words {
         _topic: Arc<wire::TopicConfig>,
         batch: Batch,
     ) -> BoxFuture<'static, BatchVerdict> {
+        if batch.header.record_count > BATCH_COUNT_MAX {
+            self.too_slow_count.fetch_add(1, Ordering::Relaxed);
+            let verdict = BatchVerdict::unevaluated(&policy, batch.header.record_count, "too slow".to_owned());
+            return async move { BatchVerdict { is_too_slow: true, ..verdict } }.boxed();
+        }
         let mut blocked = Vec::new();
         let mut builder = BatchBuilder::new();
         let mut count = 0;
@@ -58,15 +73,26 @@ impl PolicyEngine for Words {
         let is_good = policy.module_size > 3;
         async move { if is_good { Ok(()) } else { Err(arqon_proto::PolicyError::Module("it is too short".to_owned())) } }.boxed()
     }
+
+    fn preload(&self, _policy: Arc<wire::PolicyState>) -> BoxFuture<'static, ()> {
+        self.preload_count.fetch_add(1, Ordering::Relaxed);
+        async {}.boxed()
+    }
 }
 
 async fn cluster_with_evaluator() -> Cluster {
     let mut cluster = Cluster::start(1).await;
+    restart_with_evaluator(&mut cluster).await;
+    cluster
+}
+
+async fn restart_with_evaluator(cluster: &mut Cluster) -> Arc<Words> {
+    let words = Arc::<Words>::default();
     cluster.stop(0).await;
-    let extensions = Extensions { policy_engine: Some(Arc::new(Words)), ..Extensions::default() };
+    let extensions = Extensions { policy_engine: Some(words.clone()), ..Extensions::default() };
     cluster.nodes[0] = Some(Node::start_extended(cluster.configs[0].clone(), extensions).await.unwrap());
     cluster.wait_ready().await;
-    cluster
+    words
 }
 
 async fn add(cluster: &Cluster, module: &'static [u8]) -> Result<(), tonic::Status> {
@@ -165,5 +191,53 @@ async fn a_circuit_skips_blocked_events_and_a_shadow_policy_changes_nothing() {
         payloads(&client, "overseer.verdicts").await.iter().any(|entry| entry.contains("\"shadow\":true"))
     })
     .await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_policy_is_compiled_when_it_is_bound_and_when_its_node_starts() {
+    let mut cluster = Cluster::start(1).await;
+    let words = restart_with_evaluator(&mut cluster).await;
+    add(&cluster, b"a module").await.unwrap();
+    bind(&cluster, "words", false).await;
+    until("the binding is preloaded", async || words.preload_count.load(Ordering::Relaxed) > 0).await;
+    let words = restart_with_evaluator(&mut cluster).await;
+    until("the start preloads it", async || words.preload_count.load(Ordering::Relaxed) > 0).await;
+    cluster.shutdown().await;
+}
+
+// On one thread, all events of a round are sent before the producer's task forms a batch.
+#[tokio::test]
+async fn a_batch_that_is_too_large_for_the_time_limit_is_written_in_parts() {
+    let mut cluster = Cluster::start(1).await;
+    let words = restart_with_evaluator(&mut cluster).await;
+    cluster.create(0, "words", 1).await.unwrap();
+    add(&cluster, b"a module").await.unwrap();
+    bind(&cluster, "words", false).await;
+    let client = client(&cluster).await;
+    let producer = client.producer("words", ProducerOptions::default()).await.unwrap();
+    let mut written = Vec::new();
+    let mut refusal_counts = Vec::new();
+    for round in 0..2 {
+        let mut deliveries = Vec::new();
+        for number in 0..600 {
+            let payload = if number % 170 == 99 { "bad".to_owned() } else { format!("{round}-{number}") };
+            deliveries.push((payload.clone(), producer.send(NewEvent::new(payload)).await.unwrap()));
+        }
+        let _blocked = producer.flush().await;
+        assert_eq!(payloads(&client, "words").await.len(), written.len() + 597, "a flush waits for every part");
+        for (payload, delivery) in deliveries {
+            match delivery.await {
+                Ok(receipt) => {
+                    assert_eq!(receipt.offset, written.len() as u64);
+                    written.push(payload);
+                }
+                Err(error) => assert_eq!((payload.as_str(), error.code()), ("bad", Some(ErrorCode::PolicyBlocked))),
+            }
+        }
+        refusal_counts.push(words.too_slow_count.load(Ordering::Relaxed));
+    }
+    assert_eq!(payloads(&client, "words").await, written);
+    assert!(refusal_counts[0] > 0 && refusal_counts[1] == refusal_counts[0], "{refusal_counts:?}");
     cluster.shutdown().await;
 }

@@ -120,7 +120,7 @@ impl InFlight {
     }
 
     /// Waits for the in-flight batches, which will be rejected too, and then continues without a backoff.
-    fn drain(&mut self) {
+    pub(super) fn drain(&mut self) {
         if let Phase::Open(_) = self.phase {
             self.phase = Phase::Draining(Duration::ZERO);
         }

@@ -31,6 +31,11 @@ pub(crate) trait BatchWaiter: Send {
     /// These events were rejected for the given reasons. The others are retried without them.
     fn partly_blocked(&mut self, _blocked: &[wire::BlockedRecord]) {}
 
+    /// The batch is replaced by `parts`. Returns a waiter for each, or `None` if the batch must stay whole.
+    fn split(&mut self, _parts: &[Batch]) -> Option<Vec<Box<dyn BatchWaiter>>> {
+        None
+    }
+
     /// The batch was definitely not written, because its topic gained partitions.
     fn needs_repartition(self: Box<Self>, batch: Batch);
 }

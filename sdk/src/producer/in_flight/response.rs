@@ -32,7 +32,7 @@ impl InFlight {
             }
             Err(error) => error,
         };
-        if self.handle_policy_rejection(index, &error) {
+        if self.handle_slow_policy(index, &error) || self.handle_policy_rejection(index, &error) {
             return;
         }
         let is_front = self.slots.iter().take(index).all(|slot| slot.state == State::Resolved);

@@ -217,6 +217,12 @@ impl Router {
         }
     }
 
+    /// What [`Self::describe_results`] would return without a request.
+    pub(crate) fn cached_results(&self, jobs: &wire::TopicDescription) -> Option<Arc<wire::TopicDescription>> {
+        let topics = lock(&self.topics);
+        topics.get(&jobs.results_topic).filter(|slot| slot.jobs_topic_id == jobs.topic_id)?.description.get().cloned()
+    }
+
     /// Records that a batch was written to `topic_id`. Evicts an older topic of the same name.
     pub(crate) fn record_write(&self, topic: &str, topic_id: &[u8]) {
         if self.cached_topic(topic).is_some_and(|known| !topic_id.is_empty() && known.topic_id != topic_id) {

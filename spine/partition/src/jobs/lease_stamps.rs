@@ -1,19 +1,19 @@
 //! Stamps for records that are written under a lease: results, dead letters and retried dead letters.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use arqon_proto::{
-    Batch, Feature, LeaseKey, TopicClass,
+    Batch, Feature, LeaseKey, LeasedJob, TopicClass,
     wire::{self, JobStamp, LeaseClaims, Outcome, StampSource, Stamps},
 };
 use arqon_spine_core::error::{Error, invalid};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::log::{Author, stamps::put_stamps};
+use crate::log::{Author, stamps::add_stamps};
 use crate::{Replica, error::overloaded};
 
 /// Validates the outcomes that a request states. Returns one per lease token, or none if there is nothing to store.
@@ -100,14 +100,14 @@ pub(crate) fn stamp(
         *floor = claims.acked_floor.max(*floor);
         replica.cause_time_ms.fetch_max(claims.log_time_ms, Relaxed);
     }
-    let mut stamps = Stamps::default();
+    let mut stamps = Stamps { sources: Vec::new(), stamps: Vec::with_capacity(count) };
     for Grant { claims, leases } in &grants {
         // Claims of one queue share the highest floor that any of them proves, so that they share one source.
         let acked_floor = floors[&scope(claims)];
         let operator = if has_format { claims.operator.clone() } else { String::new() };
         let source = stamps.add_source(StampSource { acked_floor, operator, ..source_of(claims) });
         let since_grant_us = now_ms.saturating_sub(claims.granted_ms) * 1_000;
-        for &(offset, attempt, first) in leases {
+        for &LeasedJob { offset, attempt, first } in leases {
             // Only the worker knows how long a prefetched job waited. Older SDKs report nothing.
             let run_us = reported.next().copied().unwrap_or(since_grant_us);
             let run_us = (has_format && claims.granted_ms > 0).then_some(run_us);
@@ -117,7 +117,8 @@ pub(crate) fn stamp(
         }
     }
     mark_handovers(replica, &mut stamps, handovers);
-    put_stamps(batch, stamps.encode_to_vec().into())
+    add_stamps(batch, stamps.encode_to_vec().into())?;
+    Ok((count > 0).then(|| Arc::new(stamps)))
 }
 
 /// Lets the partition's state know the handovers without reading records.
@@ -134,32 +135,32 @@ fn mark_handovers(replica: &Replica, stamps: &mut Stamps, handovers: Vec<(usize,
 /// Consecutive tokens that differ only in their job.
 struct Grant {
     claims: LeaseClaims,
-    /// The offset, attempt and original offset of each job.
-    leases: Vec<(u64, u32, Option<u64>)>,
+    leases: Vec<LeasedJob>,
 }
 
 /// Checks the signature of each token, and once for each grant what it claims.
 fn verify(replica: &Replica, tokens: &[Bytes]) -> Result<Vec<Grant>, Error> {
     let keys = replica.services.lease_keys();
     let mut grants = Vec::<Grant>::new();
-    let mut claims = LeaseClaims::default();
-    let mut offsets = BTreeSet::new();
+    let mut shared = Vec::new();
+    let mut last_shared = Vec::new();
+    let rejected = |cause| invalid("lease_tokens", cause);
     for token in tokens {
-        LeaseKey::verify_into(&keys, token, &mut claims).map_err(|cause| invalid("lease_tokens", cause))?;
-        let lease = (claims.offset, claims.attempt, claims.first);
-        if let Some(Grant { claims: last, .. }) = grants.last_mut() {
-            (last.offset, last.attempt, last.first) = lease;
-        }
-        if let Some(grant) = grants.last_mut().filter(|grant| grant.claims == claims) {
-            grant.leases.push(lease);
+        let job = LeaseKey::verify_job(&keys, token, &mut shared).map_err(rejected)?;
+        if let Some(grant) = grants.last_mut().filter(|_| shared == last_shared) {
+            grant.leases.push(job);
         } else {
+            let claims = LeaseKey::verify(&keys, token).map_err(rejected)?;
             check_claims(replica, &claims)?;
-            grants.push(Grant { claims: claims.clone(), leases: vec![lease] });
+            grants.push(Grant { claims, leases: vec![job] });
+            std::mem::swap(&mut shared, &mut last_shared);
         }
-        // A DUPLICATE response lists job offsets, so each must identify one record.
-        if !offsets.insert(claims.offset) {
-            return Err(invalid("lease_tokens", format_args!("the batch has two results for job {}", claims.offset)));
-        }
+    }
+    // A DUPLICATE response lists job offsets, so each must identify one record.
+    let mut offsets = Vec::from_iter(grants.iter().flat_map(|grant| &grant.leases).map(|job| job.offset));
+    offsets.sort_unstable();
+    if let Some([offset, _]) = offsets.windows(2).find(|pair| pair[0] == pair[1]) {
+        return Err(invalid("lease_tokens", format_args!("the batch has two results for job {offset}")));
     }
     Ok(grants)
 }

@@ -28,6 +28,15 @@ struct Zone {
     batch_count: u32,
     /// Includes every job with a result in the zone.
     jobs: RangeInclusive<u64>,
+    run: Run,
+}
+
+/// A zone together with the adjacent ones before it.
+#[derive(Clone, Copy)]
+struct Run {
+    start: u64,
+    /// No higher job has a result in these zones.
+    highest_job: u64,
 }
 
 impl ResultIndex {
@@ -38,6 +47,13 @@ impl ResultIndex {
     /// Advances `offset`, at most to `end`, past results that are known not to belong to `jobs`, which is sorted.
     pub(crate) fn skip(&self, mut offset: u64, end: u64, jobs: &[u64]) -> u64 {
         let zones = self.zones();
+        // Most searches are for new jobs, which only the newest zones can have.
+        let mut later = zones.values().rev().take_while(|zone| zone.end > offset);
+        let is_older = |zone: &&Zone| jobs.first().is_some_and(|lowest| zone.run.highest_job < *lowest);
+        if let Some(zone) = later.find(|zone| zone.end <= end && is_older(zone)).filter(|zone| zone.run.start <= offset)
+        {
+            offset = zone.end;
+        }
         let Some((first, _)) = zones.range(..=offset).next_back() else { return offset };
         for (start, zone) in zones.range(first..) {
             let lowest = jobs.get(jobs.partition_point(|job| job < zone.jobs.start()));
@@ -67,16 +83,23 @@ impl ResultIndex {
 
     fn add(&self, start: u64, end: u64, jobs: RangeInclusive<u64>) {
         let mut zones = self.zones();
-        match zones.range_mut(..=start).next_back() {
+        let before = zones.range_mut(..=start).next_back();
+        let run = match &before {
+            Some((_, zone)) if zone.end == start => {
+                Run { highest_job: zone.run.highest_job.max(*jobs.end()), ..zone.run }
+            }
+            _ => Run { start, highest_job: *jobs.end() },
+        };
+        match before {
             Some((_, zone)) if zone.end > start => {}
             Some((first, zone))
                 if zone.end == start && start - first < ZONE_RECORD_COUNT && zone.batch_count < ZONE_BATCH_COUNT =>
             {
                 let jobs = spanning(&zone.jobs, &jobs);
-                *zone = Zone { end, batch_count: zone.batch_count + 1, jobs };
+                *zone = Zone { end, batch_count: zone.batch_count + 1, jobs, run };
             }
             _ => {
-                zones.insert(start, Zone { end, batch_count: 1, jobs });
+                zones.insert(start, Zone { end, batch_count: 1, jobs, run });
                 if zones.len() > ZONE_COUNT_MAX
                     && let Some((first, oldest)) = zones.pop_first()
                     && let Some(next) = zones.remove(&oldest.end)
