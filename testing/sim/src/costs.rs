@@ -1,11 +1,11 @@
-//! Counts the requests and log entries that jobs and idle workers cost. Batching depends on timers of a few
-//! milliseconds, so only simulated time gives counts that a test can assert.
+//! Counts the requests, log entries and allocations that events, jobs and idle workers cost. Batching depends on timers
+//! of a few milliseconds, so only simulated time gives counts that a test can assert.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use arqon_proto::wire;
 use arqon_sdk::{Client, Error, NewEvent, ProducerOptions, WorkerOptions};
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::JoinSet,
@@ -13,25 +13,34 @@ use tokio::{
 };
 
 use crate::{
+    allocations,
     cluster::{Access, admin_get},
     random::Random,
     scripted::Run,
+    system::{self, HostId},
     workload::create_topic,
 };
 
 const NODE_COUNT: u8 = 3;
 const JOB_COUNT: u32 = 200;
+const BATCHED_COUNT: u32 = 10_000;
+const BATCHED_PARALLELISM: usize = 2_000;
+const PAYLOAD: &[u8] = &[b'x'; 128];
 const WARM_UP_COUNT: u32 = 20;
 const IDLE_WORKER_COUNT: usize = 40;
 const IDLE_SECONDS: u32 = 12;
 
-/// The mean cost of one job, or of one idle second.
+/// The mean cost of one event, one job, or one idle second.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Cost {
     /// Client requests to all nodes.
     pub requests: f64,
     /// Raft entries, each counted once.
     pub entries: f64,
+    /// Allocations of the producer and the worker.
+    pub client_allocations: f64,
+    /// Allocations of all nodes.
+    pub node_allocations: f64,
     /// Simulated time.
     pub ms: f64,
 }
@@ -45,7 +54,7 @@ pub fn run(seed: u64) -> BTreeMap<&'static str, Cost> {
 }
 
 async fn all_cases(access: Access) -> Result<BTreeMap<&'static str, Cost>, Error> {
-    for (name, partitions) in [("narrow.jobs", 1), ("wide.jobs", 8)] {
+    for (name, partitions) in [("narrow.jobs", 1), ("wide.jobs", 8), ("batched.jobs", 1), ("batched.events", 1)] {
         let config = wire::TopicConfig { name: name.into(), partitions, retention_ms: 3_600_000, ..Default::default() };
         create_topic(&access, config).await;
     }
@@ -55,6 +64,8 @@ async fn all_cases(access: Access) -> Result<BTreeMap<&'static str, Cost>, Error
         ("backlog", backlog(access.client(), "narrow.jobs").await?),
         ("backlog-in-one-of-8-partitions", backlog(access.client(), "wide.jobs").await?),
         ("idle", idle(access.client()).await?),
+        ("batched-publish", batched_events(access.client()).await?),
+        ("batched-job", batched_jobs(access.client()).await?),
     ]))
 }
 
@@ -93,6 +104,27 @@ async fn backlog(client: Client, topic: &str) -> Result<Cost, Error> {
     measure(JOB_COUNT, work(client, topic, 1, JOB_COUNT)).await
 }
 
+/// Sends events without waiting for each.
+async fn batched_events(client: Client) -> Result<Cost, Error> {
+    let producer = client.producer("batched.events", ProducerOptions::default()).await?;
+    let publishing = async {
+        for _ in 0..BATCHED_COUNT {
+            drop(producer.send(NewEvent::new(PAYLOAD)).await?);
+        }
+        producer.flush().await
+    };
+    measure(BATCHED_COUNT, publishing).await
+}
+
+/// Submits jobs in bulk to a worker with many slots, and awaits every result.
+async fn batched_jobs(client: Client) -> Result<Cost, Error> {
+    let producer = client.producer("batched.jobs", ProducerOptions::default()).await?;
+    let call = async |_| producer.submit(NewEvent::new(PAYLOAD)).await?.result().await.map(drop);
+    let calls = stream::iter(0..BATCHED_COUNT).map(call).buffer_unordered(BATCHED_PARALLELISM).try_collect::<()>();
+    let working = work(client, "batched.jobs", BATCHED_PARALLELISM, BATCHED_COUNT);
+    measure(BATCHED_COUNT, async { tokio::try_join!(calls, working).map(drop) }).await
+}
+
 /// Many workers of one client wait, and then each takes a job.
 async fn idle(client: Client) -> Result<Cost, Error> {
     let workers: JoinSet<_> = (0..IDLE_WORKER_COUNT).map(|_| work(client.clone(), "wide.jobs", 1, 1)).collect();
@@ -109,13 +141,26 @@ async fn idle(client: Client) -> Result<Cost, Error> {
 
 async fn measure(count: u32, work: impl Future<Output = Result<(), Error>>) -> Result<Cost, Error> {
     let before = counters(NODE_COUNT).await.expect("the nodes serve their metrics");
+    let allocated_before = allocated();
     let start = Instant::now();
     work.await?;
     let ms = start.elapsed().as_secs_f64() * 1_000.0;
+    let allocated_after = allocated();
     let after = counters(NODE_COUNT).await.expect("the nodes serve their metrics");
     let count = f64::from(count);
-    let entries = (after[1] - before[1]) / f64::from(NODE_COUNT);
-    Ok(Cost { requests: (after[0] - before[0]) / count, entries: entries / count, ms: ms / count })
+    Ok(Cost {
+        requests: (after[0] - before[0]) / count,
+        entries: (after[1] - before[1]) / f64::from(NODE_COUNT) / count,
+        client_allocations: (allocated_after[0] - allocated_before[0]) / count,
+        node_allocations: (allocated_after[1] - allocated_before[1]) / count,
+        ms: ms / count,
+    })
+}
+
+/// The allocations of the calling machine, and of all nodes.
+fn allocated() -> [f64; 2] {
+    let of_nodes: u64 = (1..=NODE_COUNT).map(|node| allocations::count(HostId(node))).sum();
+    [allocations::count(system::host()) as f64, of_nodes as f64]
 }
 
 /// The requests and the appended entries of all nodes.

@@ -12,13 +12,14 @@
 //!       system/     replacements for libc's clock, random and socket functions
 //!
 //!   logs.rs   reads the disks after the run  ──►  invariants/  checked after every run
-//!   costs.rs     no faults, to count the requests and entries of a job
+//!   costs.rs     no faults, to count the requests, entries and allocations of a job
 //!   scale.rs     no faults, to count idle and metadata traffic by cluster size
 //!   failover.rs  one fault instead of many, to measure how long clients wait
 //!   may_stop.rs  lasting faults, to test the answers of `/may-stop`
 //!   trace.rs  the event trace and its hash
 //! ```
 
+mod allocations;
 mod cluster;
 mod command;
 mod costs;

@@ -241,7 +241,7 @@ fn seeds_that_found_bugs_now_pass() {
 }
 
 #[test]
-fn a_job_costs_three_requests_and_two_entries_and_an_idle_worker_nothing() {
+fn jobs_events_and_idle_workers_stay_within_their_requests_entries_and_allocations() {
     let output = simulator().arg("costs").output().unwrap();
     let costs: std::collections::BTreeMap<String, Cost> = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
@@ -258,4 +258,10 @@ fn a_job_costs_three_requests_and_two_entries_and_an_idle_worker_nothing() {
     assert!(costs["backlog-in-one-of-8-partitions"].ms < 1.2 * costs["backlog"].ms, "{costs:#?}");
     // Each node gets a liveness check every second, and a long poll every five.
     assert!(costs["idle"].requests < 5.0 && costs["idle"].entries == 0.0, "{costs:#?}");
+    // One more allocation for each job or event exceeds these limits. Three of a job's are the test's own tasks, and those of
+    // the nodes are all for entries and requests, in the simulated disks and network too.
+    for (case, client, nodes) in [("batched-job", 9.5, 6.2), ("batched-publish", 0.5, 0.9)] {
+        assert!(costs[case].client_allocations < client, "{case}: {costs:#?}");
+        assert!(costs[case].node_allocations < nodes, "{case}: {costs:#?}");
+    }
 }
