@@ -28,7 +28,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: Install the build tools
         run: |
           apt-get update
@@ -36,7 +36,6 @@ jobs:
           git config --global --add safe.directory "$PWD"
           python3 -m venv /opt/python
           echo /opt/python/bin >>"$GITHUB_PATH"
-      - run: wrapper=$(deploy/packages/train) && echo "RUSTC_WORKSPACE_WRAPPER=$wrapper" >>"$GITHUB_ENV"
       - run: deploy/packages/build --out dist deb tarball image operators
         env: {BUILDAH_ISOLATION: chroot, STORAGE_DRIVER: vfs}
       - run: .ci/glibc target/release/arqon
@@ -44,7 +43,7 @@ jobs:
         run: |
           pip install 'maturin~=1.16'
           (cd deploy/wheel && maturin build --release --out ../../dist)
-          (cd sdk/python && RUSTC_WORKSPACE_WRAPPER='' maturin build --release --locked --out ../../dist)
+          (cd sdk/python && maturin build --release --locked --out ../../dist)
           pip wheel --no-deps --wheel-dir dist ./operators/{instrument,optical,qml}
       - name: Try the wheels and packages
         run: |
