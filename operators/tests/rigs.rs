@@ -274,7 +274,7 @@ async fn an_open_pulse_holds_the_queue_and_the_stop_until_it_is_acknowledged() {
     until("the queue continues", async || lab.has_job_for("g").await).await;
 }
 
-/// Regression: the gateway took the setting from its cache, and reported silence if that was stale or empty.
+/// The gateway must not take the setting from its cache, which may be stale or empty.
 #[tokio::test]
 async fn a_dropped_pulse_stays_open_if_silence_was_required_after_its_gateway_started() {
     let lab = Lab::start(1).await;

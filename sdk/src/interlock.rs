@@ -259,7 +259,7 @@ mod tests {
         assert!(state.borrow().request(7).0);
     }
 
-    /// Regression: each job that a stopped gateway leased and returned restarted its poll, so it never heard of a resume.
+    /// A job that a stopped gateway leases and returns must not restart its poll.
     #[tokio::test]
     async fn a_resume_arrives_while_jobs_come_and_go_faster_than_a_round_trip() {
         let pause = async |count| {

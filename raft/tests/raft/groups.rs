@@ -303,8 +303,7 @@ async fn stopped_leader_is_replaced_and_catches_up_after_restart() {
     }
 }
 
-/// Regression: after a power cut, a flipped bit made a follower cut off entries that it had acknowledged. It never caught
-/// up, and a leadership transfer to it left the group without a leader.
+/// After a power cut, a flipped bit looks like a torn tail. A leadership transfer to that follower could never succeed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_that_has_lost_acknowledged_entries_is_quarantined() {
     let restart = async |cluster: &mut Cluster, id| {

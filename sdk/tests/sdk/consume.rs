@@ -113,7 +113,7 @@ async fn offset_gap_is_a_fatal_error() {
     }
 }
 
-/// Regression: strict retention moves the log start every second, so a new consumer failed now and then.
+/// Strict retention moves the log start every second.
 #[tokio::test]
 async fn a_new_consumer_follows_a_log_start_that_moves_before_its_first_fetch() {
     for from in [From::Earliest, From::Time(1)] {

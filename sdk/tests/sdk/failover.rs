@@ -71,7 +71,7 @@ async fn isolated_node_is_left_although_it_responds_and_claims_to_lead() {
     assert_eq!(bus.state().payloads("t", 0), ["once"]);
 }
 
-/// Regression: no request ever waited, so the client did not notice that its only configured node was isolated.
+/// No request ever times out, and the isolated node is the only one that is configured.
 #[tokio::test]
 async fn isolated_node_is_left_although_it_refuses_every_request_at_once() {
     let bus = cluster().await;
@@ -84,7 +84,6 @@ async fn isolated_node_is_left_although_it_refuses_every_request_at_once() {
     assert_eq!(bus.state().payloads("t", 0), ["once"]);
 }
 
-/// Regression: after the first disconnect, a node still named the old leader, and the retry waited there.
 #[tokio::test]
 async fn isolated_node_is_left_again_after_a_stale_redirect() {
     let bus = cluster().await;

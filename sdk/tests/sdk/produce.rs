@@ -226,7 +226,6 @@ async fn events_that_a_policy_blocks_fail_and_the_rest_of_their_batches_is_writt
     some_are_blocked(Vec::new()).await;
 }
 
-/// Regression test: after a node was killed with a batch in flight, one blocked event failed the whole batch.
 #[tokio::test]
 async fn the_rest_of_a_blocked_batch_is_written_though_a_connection_is_lost() {
     for fault_free_count in 0..6 {
@@ -398,8 +397,7 @@ async fn starting_node_is_skipped_or_retried_for_metadata() {
     assert_eq!(client.describe_topic("nope").await.unwrap_err().code(), Some(ErrorCode::TargetNotFound));
 }
 
-/// Regression test: a node lost its disk or was partitioned, but clients could still reach it. They kept trusting its
-/// metadata, which named no leader or a dead one.
+/// Clients can still reach the node, and its metadata names no leader or a dead one.
 #[tokio::test]
 async fn stale_metadata_of_a_partitioned_node_does_not_hide_the_leader() {
     let (mut bus, _) = bus("t", 1, 3).await;

@@ -51,8 +51,7 @@ async fn publish_until_written(producer: &Producer, event: &NewEvent) -> (Receip
     }
 }
 
-/// Regression test: a service with a fixed producer id restarted its sequence numbers, and then a leader froze. New
-/// events were acknowledged with the offsets of old ones, and never written.
+/// The service restarts its sequence numbers, and then a leader freezes.
 #[tokio::test]
 async fn restarted_producer_with_a_fixed_id_gets_correct_receipts() {
     let (bus, client) = bus(1).await;
@@ -114,7 +113,7 @@ async fn unknown_outcome_is_resolved_after_another_producer_takes_over() {
     }
 }
 
-/// Regression test: a retry loop on `is_transient` wrote one order twice.
+/// The application retries whenever `is_transient` says so.
 #[tokio::test]
 async fn retry_after_an_unknown_outcome_writes_once() {
     let bus = Bus::start(1).await;
@@ -173,8 +172,6 @@ async fn events_with_one_id_are_written_once_unless_the_first_was_rejected() {
     assert_eq!(at(&bus, &receipt), "good");
 }
 
-/// Regression test: running producers ignored added partitions, so a key's events ended up in two partitions, out of
-/// order.
 #[tokio::test]
 async fn events_of_a_key_stay_in_order_when_partitions_are_added() {
     let (bus, client) = bus(2).await;
@@ -247,7 +244,6 @@ async fn close_within_returns_the_unconfirmed_count() {
     assert_eq!(producer.close_within(Duration::from_secs(30)).await, 0);
 }
 
-/// Regression test: `main` returned while events were buffered, and thousands were lost silently.
 #[test]
 fn events_lost_at_shutdown_are_counted_in_a_warning() {
     let log = Log::default();

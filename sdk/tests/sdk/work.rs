@@ -325,8 +325,7 @@ async fn invalid_options_and_missing_permissions_are_reported() {
     }
 }
 
-/// Regression test: a node was killed after writing a result but before responding. The retry got `DUPLICATE`, and the
-/// worker reported its own result as another worker's.
+/// The node is killed between writing the result and responding, so the retry gets `DUPLICATE`.
 #[tokio::test]
 async fn own_result_with_a_lost_receipt_is_not_a_duplicate() {
     let (bus, client) = bus_with(2, 1).await;

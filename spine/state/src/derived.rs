@@ -286,8 +286,7 @@ mod tests {
         Stamps { sources: vec![StampSource { edge_id: edge, ..Default::default() }], stamps: stamps.collect() }
     }
 
-    /// Regression: the second batch was rejected by backpressure but still counted as the predecessor of the third,
-    /// which was written. The retry of the second was then mistaken for a duplicate.
+    /// Otherwise the third batch is written, and the retry of the second is mistaken for a duplicate.
     #[test]
     fn a_rolled_back_batch_does_not_count_as_a_predecessor() {
         let derived = Derived::default();

@@ -411,7 +411,6 @@ mod tests {
         assert_eq!(resume(&mut edges, 3, EdgeStart::Latest), [corrected(40, 3)]);
     }
 
-    /// Regression: an expression failed on every event and was corrected, but the backlog still used the old one.
     #[test]
     fn the_backlog_after_a_stop_uses_the_corrected_definition() {
         let mut edges = Edges::default();

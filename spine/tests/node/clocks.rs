@@ -48,7 +48,6 @@ async fn a_node_with_a_skewed_clock_gives_up_leadership_until_it_is_corrected() 
     cluster.shutdown().await;
 }
 
-/// Regression: the node neither voted for a shorter log nor campaigned, so a connected majority had no leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_skewed_clock_campaigns_if_no_other_can_win() {
     let mut cluster = Cluster::start(3).await;

@@ -106,7 +106,6 @@ async fn administrators_revoke_tokens_of_their_tenant() {
     cluster.shutdown().await;
 }
 
-/// Regression: until it restarted, the node accepted revoked tokens, and led partitions with outdated settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_metadata_replica_has_stopped_rejects_revoked_tokens_and_gives_up_leadership() {
     let cluster = Cluster::start_on_faulty_disks(3).await;

@@ -159,8 +159,7 @@ fn entries_after_damage_found_by_a_reader_are_served() {
     }
 }
 
-/// Regression: after a control entry was repaired, a search by time skipped the records before it. Retention took them
-/// for expired, and deleted them on all replicas.
+/// Retention would delete the records that such a search skips.
 #[test]
 fn a_search_by_time_finds_the_records_before_a_repaired_control_entry() {
     let disk = closed();
@@ -179,8 +178,6 @@ fn a_search_by_time_finds_the_records_before_a_repaired_control_entry() {
     }
 }
 
-/// Regression: recovery skipped a damaged header without learning its time. If it was the last of its segment, a search
-/// by time skipped the record, and retention deleted it early.
 #[test]
 fn a_record_with_a_damaged_header_is_neither_skipped_by_time_nor_expired_early() {
     let disk = closed();

@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(outlet.on_response(1, Ok(Derived::Rejected(OutOfSequence::Lost(2))), Instant::now()), Next::Restart);
     }
 
-    /// Regression: a backoff expired while a response was pending, and the outlet kept asking for an immediate wakeup.
+    /// The backoff expires while a response is pending.
     #[test]
     fn an_expired_backoff_schedules_no_wakeup() {
         let mut outlet = outlet(&[5]);
@@ -340,8 +340,7 @@ mod tests {
         assert_eq!((send(&mut outlet), outlet.retry_at()), (None, None));
     }
 
-    /// Regression: an edge restarted from a cursor far behind the target. It learned that from the first response, but
-    /// still sent the other outputs.
+    /// An edge restarts from a cursor far behind the target, and learns that from the first response.
     #[test]
     fn outputs_that_the_target_has_are_not_buffered() {
         let mut outlet = outlet(&[5, 7]);

@@ -102,7 +102,6 @@ async fn each_event_has_one_output_through_changes_of_both_leaders_and_a_restart
     assert_eq!(derived(&cluster, 402).await, events(0..402));
 }
 
-/// Regression: an expression was corrected twice with no event in between, and the first correction stayed in effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_latest_edge_definition_applies_when_no_event_separates_the_changes() {
     let cluster = Cluster::start(1).await;

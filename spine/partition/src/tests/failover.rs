@@ -51,8 +51,7 @@ pub async fn send(shared: &Arc<Shared>, at: u64) {
     }
 }
 
-/// Regression: a leader was cut off as it transferred its leadership, and redirected clients to itself until the network
-/// healed.
+/// The leader is cut off while it transfers its leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_refuses_a_write_does_not_redirect_to_itself() {
     let cluster = Cluster::start(1).await;
@@ -179,8 +178,7 @@ async fn a_deposed_leader_does_not_report_a_job_as_missing() {
     assert_eq!(timeout(TIMEOUT, codes()).await.unwrap(), [ErrorCode::NotLeader; 2]);
 }
 
-/// Regression: a producer whose batch was stored on the new leader asked the deposed one, got OUT_OF_ORDER, and wrote
-/// the batch a second time.
+/// The new leader has the batch. After OUT_OF_ORDER from the deposed one, the producer would write it again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deposed_leader_does_not_report_a_batch_as_unwritten() {
     let cluster = Cluster::start(3).await;

@@ -34,8 +34,7 @@ async fn write(events: &Partition, batch: Batch) -> u64 {
     events.produce(produce_to(EVENTS), batch).await.unwrap().base_offset
 }
 
-/// Regression: a service restarted with the same producer id and sequences from 0. Its new events were reported as
-/// stored, at the offsets of old ones.
+/// A service restarts with the same producer id, and sequences from 0.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_same_events_are_duplicates() {
     let mut cluster = Cluster::start(1).await;

@@ -112,7 +112,6 @@ async fn a_scheduled_job_is_delivered_when_due_even_after_a_restart() {
     assert_eq!(jobs.status().scheduled, 0);
 }
 
-/// Regression: a job that became due during a lookup was reported as done without a result, or was not found by its id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_is_open_and_found_by_id_while_it_becomes_due() {
     let cluster = Cluster::start(1).await;
@@ -161,8 +160,7 @@ async fn a_job_that_becomes_due_between_two_pages_is_listed_once() {
     assert_eq!(listed, [3, 2, 1, 0]);
 }
 
-/// Regression: after the clocks were set back, results were stamped an hour before their jobs. Searches start at the
-/// job's time, so the jobs seemed to have ended without a result.
+/// A search for a result starts at its job's time, even if the clocks were set back since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_result_is_never_stamped_before_its_job() {
     let cluster = Cluster::start(1).await;
@@ -181,8 +179,7 @@ async fn a_result_is_never_stamped_before_its_job() {
     }
 }
 
-/// Regression: one of three nodes was down and the clocks of the others were an hour apart. Jobs with a delay of half
-/// an hour ran immediately.
+/// One of three nodes is down, and the clocks of the others are an hour apart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scheduled_job_is_never_early_when_clocks_disagree() {
     let cluster = Cluster::start(1).await;
@@ -269,7 +266,6 @@ async fn an_ack_unblocks_the_next_job_of_its_key_only_if_its_lease_is_valid() {
     assert_eq!((next.as_str(), held_count), ("2", 0));
 }
 
-/// Regression: with many jobs of one key, a second worker got nothing for minutes and the node stopped responding.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backlog_of_one_key_does_not_block_other_keys() {
     let cluster = Cluster::start(1).await;
@@ -337,7 +333,6 @@ async fn a_job_cancelled_in_any_state_has_only_the_cancelled_result() {
     assert_eq!(code(cancel(&jobs, 77).await), ErrorCode::OffsetOutOfRange);
 }
 
-/// Regression: one entry both cancelled and granted a job, and the job got two results.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_is_cancelled_as_a_worker_asks_for_it_has_one_result() {
     let cluster = Cluster::start(1).await;
@@ -354,8 +349,6 @@ async fn a_job_that_is_cancelled_as_a_worker_asks_for_it_has_one_result() {
     assert_eq!(results(&answers).await.len(), 60);
 }
 
-/// Regression: a worker acked a job while a client cancelled it. The cancelling entry found the job done, and the
-/// client never got a response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancellation_that_races_with_an_ack_reports_the_job_as_done() {
     let cluster = Cluster::start(1).await;
@@ -371,8 +364,7 @@ async fn a_cancellation_that_races_with_an_ack_reports_the_job_as_done() {
     }
 }
 
-/// Regression: the response to writing a cancelled result was lost. The retry was a duplicate, which was mistaken for a
-/// worker's result.
+/// The retry is a duplicate, which must not be mistaken for a worker's result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancellation_is_reported_even_if_writing_its_result_is_retried() {
     let mut cluster = Cluster::start(1).await;

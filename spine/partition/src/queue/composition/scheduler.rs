@@ -234,7 +234,6 @@ impl Scheduler {
 mod tests {
     use super::*;
 
-    /// Regression: small jobs trickled in behind a megabyte of scheduled jobs, and each one caused a rewrite of all.
     #[test]
     fn jobs_are_rewritten_only_while_they_are_at_most_half_of_the_log() {
         let mut rewritten = RewrittenJobs::default();
