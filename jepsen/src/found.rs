@@ -5,7 +5,6 @@
 //! regression test.
 
 use std::{
-    collections::BTreeSet,
     fmt::Write,
     path::{Path, PathBuf},
     time::Duration,
@@ -230,7 +229,6 @@ async fn by_simulation(found: &Found, args: &FoundArgs, own: &Path) -> (&'static
 #[derive(Deserialize)]
 struct Simulated {
     seed: u64,
-    found: Vec<String>,
     what: String,
     fixed: String,
 }
@@ -260,79 +258,48 @@ pub fn cause(run: &Entry) -> Option<(String, Option<String>)> {
     Some((found.what, found.fixed))
 }
 
-/// Renders the bugs for the results page as two tables, ArqonBus first and then this harness, with one row per bug.
+/// Renders the bugs of ArqonBus for the results page, with one row each. Those of this harness are left out.
 /// Anomalies in `entries` that have no recorded cause come first.
-pub fn bug_tables(entries: &[Entry]) -> String {
-    let listed = read(LIST).expect("a test checks that the list parses");
-    let simulated: Vec<Simulated> = parse_lines(SIMULATED);
-    let edge: Vec<EdgeFailure> = parse_lines(EDGE);
-    let mut product = Vec::new();
-    let mut harness = Vec::new();
+pub fn bug_table(entries: &[Entry]) -> String {
+    let mut rows: Vec<Bug> = Vec::new();
+    let mut add = |seed: Option<u64>, what: &str, fixed: &str| match rows
+        .iter_mut()
+        .find(|row| row.what == what && row.fixed == fixed)
+    {
+        Some(row) => row.seeds.extend(seed),
+        None => rows.push(Bug { seeds: Vec::from_iter(seed), what: what.to_owned(), fixed: fixed.to_owned() }),
+    };
     for entry in entries.iter().filter(|entry| !entry.anomaly_counts.is_empty() && cause(entry).is_none()) {
-        let found = entry.anomaly_counts.keys();
-        product.push(Bug::new(entry.seed, &entry.faults_asked, found, "cause unknown", "open"));
+        let anomalies: Vec<&str> = entry.anomaly_counts.keys().map(String::as_str).collect();
+        add(entry.seed, &format!("{}, cause unknown", anomalies.join(", ")), "open");
     }
-    for found in listed.iter().filter(|found| found.by == Finder::Runs) {
-        let fixed = found.fixed.as_deref().unwrap_or("old version only");
-        let (in_product, in_harness) = found.what.split_once(HARNESS_PREFIX).unwrap_or((&found.what, ""));
-        for (what, rows) in [(in_product.trim_end_matches("; "), &mut product), (in_harness, &mut harness)] {
-            if !what.is_empty() {
-                Bug::new(Some(found.seed), &found.faults, found.found.iter(), what, fixed).merge_into(rows);
-            }
+    for found in read(LIST).expect("a test checks that the list parses") {
+        let (in_product, _) = found.what.split_once(HARNESS_PREFIX).unwrap_or((&found.what, ""));
+        if found.by == Finder::Runs && !in_product.is_empty() {
+            let fixed = found.fixed.as_deref().unwrap_or("old version only");
+            add(Some(found.seed), in_product.trim_end_matches("; "), fixed);
         }
     }
-    for found in &edge {
-        product.push(Bug::new(None, "edge", std::iter::once(&found.part), &found.what, &found.fixed));
+    for found in parse_lines::<EdgeFailure>(EDGE) {
+        add(None, &found.what, &found.fixed);
     }
-    for found in &simulated {
-        Bug::new(Some(found.seed), "simulation", found.found.iter(), &found.what, &found.fixed)
-            .merge_into(&mut product);
+    for found in parse_lines::<Simulated>(SIMULATED) {
+        add(Some(found.seed), &found.what, &found.fixed);
     }
-    format!("### In ArqonBus\n\n{}\n### In the test harness\n\n{}", bug_table(product), bug_table(harness))
-}
-
-fn bug_table(bugs: Vec<Bug<'_>>) -> String {
-    let mut out =
-        String::from("| bug | seeds | found by | fixed in | anomalies in those runs |\n|---|---|---|---|---|\n");
-    for Bug { seeds, by, found, what, fixed } in bugs {
+    let mut out = String::from("| bug | seeds | fixed in |\n|---|---|---|\n");
+    for Bug { seeds, what, fixed } in rows {
         let seeds: Vec<String> = seeds.iter().map(u64::to_string).collect();
-        let found: Vec<&str> = found.into_iter().collect();
         // Writing to a String cannot fail.
-        let _ = writeln!(out, "| {what} | {} | {by} | {fixed} | {} |", seeds.join(", "), found.join(", "));
+        let _ = writeln!(out, "| {what} | {} | {fixed} |", seeds.join(", "));
     }
     out
 }
 
-/// A row of a bug table.
-struct Bug<'a> {
+/// A row of the bug table.
+struct Bug {
     seeds: Vec<u64>,
-    by: &'a str,
-    found: BTreeSet<&'a str>,
-    what: &'a str,
-    fixed: &'a str,
-}
-
-impl<'a> Bug<'a> {
-    fn new(
-        seed: Option<u64>,
-        by: &'a str,
-        found: impl Iterator<Item = &'a String>,
-        what: &'a str,
-        fixed: &'a str,
-    ) -> Self {
-        Self { seeds: seed.into_iter().collect(), by, found: found.map(String::as_str).collect(), what, fixed }
-    }
-
-    /// Merges this into the row for the same bug, or appends it as a new row.
-    fn merge_into(self, rows: &mut Vec<Self>) {
-        match rows.iter_mut().find(|row| (row.by, row.what, row.fixed) == (self.by, self.what, self.fixed)) {
-            Some(row) => {
-                row.seeds.extend(self.seeds);
-                row.found.extend(self.found);
-            }
-            None => rows.push(self),
-        }
-    }
+    what: String,
+    fixed: String,
 }
 
 /// Formats the results as a table.
@@ -406,8 +373,8 @@ mod tests {
     fn anomalies_without_a_recorded_cause_are_listed_as_open() {
         let anomaly_counts = [("lost-write".to_owned(), 3)].into();
         let run = Entry { seed: Some(1), faults_asked: "kill".into(), anomaly_counts, ..Entry::default() };
-        assert!(bug_tables(&[run]).contains("| cause unknown | 1 | kill | open | lost-write |"));
-        assert!(!bug_tables(&[]).contains("cause unknown"));
+        assert!(bug_table(&[run]).contains("| lost-write, cause unknown | 1 | open |"));
+        assert!(!bug_table(&[]).contains("cause unknown"));
     }
 
     #[test]
@@ -419,11 +386,9 @@ mod tests {
     }
 
     #[test]
-    fn seed_with_two_causes_is_listed_under_both_bugs() {
-        let tables = bug_tables(&[]);
-        let (product, harness) = tables.split_once("### In the test harness").unwrap();
-        assert!(product.contains("| 70014, 70028, 70030 |"), "{product}");
-        assert!(harness.contains("| 70014, 70022, 70030 |"), "{harness}");
+    fn a_bug_lists_all_its_seeds_and_those_of_the_harness_are_left_out() {
+        let table = bug_table(&[]);
+        assert!(table.contains("| 70014, 70028, 70030 |") && !table.contains("70022"), "{table}");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Renders the results page, jepsen/RESULTS.md, from the ledger and the lists of bugs and anomalies.
+//! Renders the results page, jepsen/RESULTS.md, from the ledger and the lists of bugs.
 
 use std::{
     collections::BTreeSet,
@@ -7,7 +7,6 @@ use std::{
 };
 
 use crate::{
-    check::ANOMALIES,
     controls,
     fault::Fault,
     found,
@@ -22,7 +21,7 @@ const INTRODUCTION: &str = "\
 # Fault test results
 
 `arqon-jepsen` runs a cluster of real nodes under load, injects faults, and checks the client history for \
-[anomalies](#anomalies) such as lost writes. A run *fails* if it has an anomaly. It is *inconclusive* if it could not \
+anomalies such as lost writes; `arqon-jepsen list` describes each fault and anomaly. A run *fails* if it has an anomaly. It is *inconclusive* if it could not \
 test what it was meant to. A fault is counted only if the harness proved that it took effect. See the \
 [test methods](../docs/internals/testing.md) for details.
 ";
@@ -40,7 +39,7 @@ pub fn page(entries: &[Entry]) -> String {
         Some(_) => latest(&Vec::from_iter(&current), &counted),
         None => "The ledger has no runs.\n".to_owned(),
     };
-    let mut out = format!(
+    let out = format!(
         "{INTRODUCTION}\n## Latest results\n\n{latest}\n\
          ## Scorecard\n\n\
          The same runs by fault. A run counts here only if it passed and the same workloads also passed without \
@@ -50,19 +49,13 @@ pub fn page(entries: &[Entry]) -> String {
          ## Planted bugs\n\n\
          To show that the tests can find bugs, `arqon-jepsen controls` enables each of these in a special build and \
          expects it to be caught.\n\n{}\n\
-         ## Anomalies\n\n\
-         Every history is checked for these.\n\n| anomaly | meaning |\n|---|---|\n",
+         {FOOTER}",
         counted.len(),
         Totals::of(counted.iter().copied()).describe(),
         scorecard::markdown(&current),
-        found::bug_tables(entries),
+        found::bug_table(entries),
         controls::planted_bug_table(entries),
     );
-    // Writing to a String cannot fail.
-    for (name, meaning) in ANOMALIES {
-        let _ = writeln!(out, "| `{name}` | {meaning} |");
-    }
-    let _ = writeln!(out, "\n{FOOTER}");
     wrapped(&out)
 }
 
@@ -144,7 +137,7 @@ fn latest(runs: &[&Entry], counted: &[&Entry]) -> String {
              [scorecard](#scorecard) leaves them out."
         );
     }
-    let _ = write!(out, "\n{}", fault_table(&passed));
+    let _ = write!(out, "\n{}", fault_counts(&passed));
     out
 }
 
@@ -164,16 +157,17 @@ fn explain(run: &Entry) -> String {
 }
 
 /// Lists how often each fault took effect in `runs`, and then the faults that never did.
-fn fault_table(runs: &[&Entry]) -> String {
-    let mut out = String::from("| fault | what happens | count |\n|---|---|---|\n");
+fn fault_counts(runs: &[&Entry]) -> String {
+    let mut tested = Vec::new();
     let mut untested = Vec::new();
     for fault in Fault::ALL {
         let counts = runs.iter().flat_map(|run| &run.faults).filter(|count| count.kind == fault.name());
         match counts.map(|count| count.proven).sum::<u64>() {
             0 => untested.push(format!("`{fault}`")),
-            count => _ = writeln!(out, "| `{fault}` | {} | {} |", fault.about(), grouped(count)),
+            count => tested.push(format!("`{fault}` {}", grouped(count))),
         }
     }
+    let mut out = if tested.is_empty() { String::new() } else { format!("Faults: {}.\n", tested.join(", ")) };
     if !untested.is_empty() {
         let _ = writeln!(out, "\nNot covered by these runs: {}.", untested.join(", "));
     }
