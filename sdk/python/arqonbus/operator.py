@@ -371,7 +371,7 @@ class Operator:
         checked = [await self._routes(wait, topic) for topic in topics]
         workers = [(one, await wait(self._worker(one, presence.instance, job_count_max))) for one in checked]
         for routes, worker in workers:
-            if routes.default.batch_size and not routes.default.is_exclusive:
+            if routes.default.batch_size and routes.default.may_prefetch:
                 # The next batch is leased while the handlers run and their results are written.
                 worker.prefetch(routes.default.batch_size)
         self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait, self.share)

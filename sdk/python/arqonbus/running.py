@@ -52,6 +52,11 @@ class Subscription:
     """Why jobs last had to wait, and when that was logged."""
     result_publisher: _core.ResultPublisher = field(init=False)
 
+    @property
+    def may_prefetch(self) -> bool:
+        """Not if jobs run at most once, because a crash could then cost the prefetched ones their only attempt."""
+        return not self.is_exclusive and self.attempts_max > 1
+
 
 class Routes:
     """The subscriptions of one topic, which share a worker."""
@@ -123,7 +128,7 @@ class Run:
                 subscription.group,
                 subscription.result_schema,
                 subscription.job_timeout,
-                wait is blocking and not subscription.is_exclusive and not subscription.batch_size,
+                wait is blocking and subscription.may_prefetch and not subscription.batch_size,
                 self.shutdown,
                 subscription.provenance,
             )

@@ -276,6 +276,26 @@ def test_prefetched_jobs_behind_a_slow_one_are_requeued(bus: BusClient, jobs: st
         own.stop()
 
 
+def test_a_queue_with_one_attempt_is_not_prefetched(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+    """A crash then costs only the running jobs their attempt."""
+    queue = bus.create_topic(f"once-{jobs}", attempts_max=1).name
+    receipts = bus.publish_many(queue, [{"number": number} for number in range(300)])
+    leased_ahead = []
+
+    def handle(_: BusClient, job: JobMessage) -> dict[str, bool]:
+        if job.payload["number"] == 200:
+            leased_ahead.append(len(list(bus.list_jobs(queue, state="running"))) - 1)
+        return {}
+
+    with local_bus.connect() as own:
+        own.register_operator("test-1", "nvm", resource_limits={"max_parallel_jobs": 1})
+        own.subscribe(queue, handle)
+        own.start()
+        bus.job(receipts[-1]).result(60)
+        own.stop()
+    assert leased_ahead == [0]
+
+
 def test_subscribing_leases_nothing(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     bus.submit(jobs, {})
     with local_bus.connect() as own:
