@@ -83,7 +83,10 @@ pub(crate) fn evaluate_batch(
     let mut spent = Duration::ZERO;
     let mut wasted = Duration::ZERO;
     let read = records(batch, |index, record| {
-        if spent > BATCH_TIME_MAX || wasted > WASTED_TIME_MAX {
+        if wasted > WASTED_TIME_MAX {
+            return Err(Abort::Wasteful);
+        }
+        if spent > BATCH_TIME_MAX {
             return Err(Abort::TimedOut);
         }
         let excess = record.excess_headers();
@@ -112,9 +115,14 @@ pub(crate) fn evaluate_batch(
         Ok(()) => {}
         Err(Abort::TimedOut) => {
             let reason = format!("evaluating {count} events took too long; publish smaller batches");
-            // Smaller batches would not help against events that exceed a limit.
-            let is_too_slow = wasted <= WASTED_TIME_MAX;
-            return (BatchVerdict { is_too_slow, ..BatchVerdict::unevaluated(state, count, reason) }, wasted);
+            return (BatchVerdict { is_too_slow: true, ..BatchVerdict::unevaluated(state, count, reason) }, wasted);
+        }
+        Err(Abort::Wasteful) => {
+            let reason = format!(
+                "evaluating {count} events took too long, because several exceeded the policy's limit of steps, time or \
+                 memory; correct those events or the policy"
+            );
+            return (BatchVerdict::unevaluated(state, count, reason), wasted);
         }
         Err(Abort::Engine(failure)) => return (BatchVerdict::engine_failed(failure.0), wasted),
         Err(Abort::Decode(error)) => return (BatchVerdict::unevaluated(state, count, error.to_string()), wasted),
@@ -136,6 +144,8 @@ pub(crate) fn evaluate_batch(
 
 enum Abort {
     TimedOut,
+    /// Too much time went to events that exceeded a limit. Smaller batches would not help.
+    Wasteful,
     Engine(EngineFailure),
     Decode(DecodeError),
 }
