@@ -8,7 +8,7 @@ from brokers import ROOT, Brokers, output_of
 
 pytestmark = pytest.mark.full
 
-# The tests of pkg/kgo that use a broker, by the class of their topics. docs/reference/kafka-clients.md lists the others.
+# The tests of pkg/kgo that use a broker, by the class of their topics. docs/reference/kafka-clients.md explains the others.
 TESTS = {
     "events": """
         AddRemovePartitions Client_Produce ConsumeTopicRetrieval ConsumeTopicRetrieval_Many DirectPartitionPurge
