@@ -38,7 +38,7 @@ nodes:
     log: {json: true}
   resources:
     requests: {cpu: 500m, memory: 1Gi}
-    limits: {memory: 4Gi}         # includes the page cache; left out if the request is larger
+    # limits: {memory: 4Gi}       # includes the page cache
   egress: []                      # NetworkPolicy rules, such as for an identity provider or a trace collector
   # Shields, the console and operators also take these four.
   podAnnotations: {}

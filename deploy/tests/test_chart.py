@@ -79,10 +79,11 @@ def test_nodes_get_their_zones_from_a_list_or_a_label():
     assert labelled["topologySpreadConstraints"][0]["whenUnsatisfiable"] == "DoNotSchedule"
 
 
-@pytest.mark.parametrize(("memory", "limit"), [("512Mi", "4Gi"), ("4096Mi", "4Gi"), ("4.5Gi", None), ("8G", None)])
-def test_nodes_have_a_memory_limit_unless_they_request_more(memory, limit):
-    nodes = render({"nodes": {"resources": {"requests": {"memory": memory}}}})["StatefulSet", "arqonbus-node"]
-    assert nodes["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"].get("memory") == limit
+@pytest.mark.parametrize("limits", [None, {"memory": "4Gi"}])
+def test_nodes_have_a_memory_limit_only_if_it_is_set(limits):
+    resources = {"limits": limits} if limits else {}
+    nodes = render({"nodes": {"resources": resources}})["StatefulSet", "arqonbus-node"]
+    assert nodes["spec"]["template"]["spec"]["containers"][0]["resources"].get("limits") == limits
 
 
 def test_config_keeps_its_types_and_text():

@@ -20,7 +20,7 @@ from test_chart import CONSOLE_URL, KAFKA, template
 IMAGE = "registry.example/arqonbus"
 VERSION = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
 IDLE = "trap exit TERM; sleep infinity & wait"
-SMALL = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}
+SMALL = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}, "limits": {"memory": "4Gi"}}}
 
 
 @pytest.fixture(scope="module")

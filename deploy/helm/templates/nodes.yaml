@@ -1,13 +1,4 @@
 {{- define "arqonbus.nodes" -}}
-{{- /* Values for a chart without the default limit may request more, which Kubernetes would refuse. */}}
-{{- if eq (dig "resources" "limits" "memory" "" .values | toString) "4Gi" }}
-  {{- $request := dig "resources" "requests" "memory" "0" .values | toString }}
-  {{- $unit := regexFind "[kKMGT]i?$" $request }}
-  {{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
-  {{- if gt (mulf (trimSuffix $unit $request) (get $units $unit)) 4294967296.0 }}
-    {{- $_ := unset .values.resources.limits "memory" }}
-  {{- end }}
-{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
