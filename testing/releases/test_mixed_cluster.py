@@ -1,4 +1,4 @@
-"""Apps, pipelines and large records during a rolling upgrade from the last release."""
+"""Apps, pipelines and large records during a rolling upgrade from 0.4.0."""
 
 import json
 import subprocess
@@ -9,6 +9,7 @@ import pytest
 from arqonbus import App, BusError, Call
 from arqonbus.local import find_program
 
+pytestmark = pytest.mark.parametrize("client", ["0.4.0"], indirect=True)
 TIMEOUT = 120
 NODES = (1, 2, 3)
 REMEDY = "arqon cluster finish-upgrade"

@@ -1,4 +1,4 @@
-"""The clients of the last release, on a queue that gets more partitions."""
+"""The clients of 0.4.0, on a queue that gets more partitions."""
 
 import json
 import signal
@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import pytest
 from arqonbus import BusError, LocalBus
 
+pytestmark = pytest.mark.parametrize("client", ["0.4.0"], indirect=True)
 TIMEOUT = 120
 WORK = "work a.jobs --group g --exec cat"
 SPREAD = "topic alter a.jobs --spread-keys --yes"

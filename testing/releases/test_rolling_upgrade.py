@@ -1,4 +1,4 @@
-"""An upgrade, a rollback and a finished upgrade, while the clients of the last release keep running."""
+"""An upgrade, a rollback and a finished upgrade, while the clients of a release keep running."""
 
 import json
 import sys
