@@ -137,7 +137,7 @@ class SubscribeOptions(TypedDict, total=False):
     labels: Sequence[str]
     """Labels for routing, in addition to the operator's."""
     capture_logging: bool
-    """`False` keeps the handler's `logging` records out of the job's log. Default: `True`."""
+    """`True` adds the handler's `logging` records to the job's log. Default: `False`."""
     silence: SilenceHook | None
     """Exclusive queues: switches the device off, reconnecting if necessary, and raises if it cannot.
 

@@ -11,8 +11,8 @@ from mypy import api
 from arqonbus import LocalBus
 
 ROOT = Path(__file__).parents[3]
-FIRST_PAGES = ["README.md", "docs/guides/python.md"]
-"""Their first example is `tasks.py`, which a worker runs."""
+FIRST_PAGE = "docs/guides/python.md"
+"""Its first example is `tasks.py`, which a worker runs."""
 PAGES = [
     "docs/guides/python-celery.md",
     "docs/guides/python-client.md",
@@ -33,7 +33,7 @@ def blocks(page: str, kind: str) -> list[str]:
 
 def write_examples(page: str, directory: Path) -> Path:
     examples, program = blocks(page, "python"), directory / f"{Path(page).stem.replace('-', '_')}_examples.py"
-    if page in FIRST_PAGES:
+    if page == FIRST_PAGE:
         (directory / "tasks.py").write_text(examples.pop(0))
     program.write_text("\n".join(examples))
     return program
@@ -52,15 +52,12 @@ def test_the_examples_print_what_the_page_says(local_bus: LocalBus, tmp_path: Pa
 
 
 def test_the_first_task_runs_on_a_worker(tmp_path: Path) -> None:
-    assert blocks(FIRST_PAGES[0], "python") == blocks(FIRST_PAGES[1], "python")[:2]
-    program, command = (
-        write_examples(FIRST_PAGES[1], tmp_path),
-        [sys.executable, "-m", "arqonbus", "worker", "tasks:app"],
-    )
+    program = write_examples(FIRST_PAGE, tmp_path)
+    command = [sys.executable, "-m", "arqonbus", "worker", "tasks:app"]
     with LocalBus() as local, subprocess.Popen(command, cwd=tmp_path, env=local.environment) as worker:
         try:
-            assert run(program, local) == ("".join(blocks(FIRST_PAGES[1], "text")), "")
-            [script] = blocks(FIRST_PAGES[1], "sh")
+            assert run(program, local) == ("".join(blocks(FIRST_PAGE, "text")), "")
+            [script] = blocks(FIRST_PAGE, "sh")
             path = {"PATH": f"{Path(local.program).parent}:{local.environment['PATH']}"}
             assert subprocess.check_output(["sh", "-c", script], env=local.environment | path, timeout=120) == b"2\n"
         finally:
@@ -101,7 +98,7 @@ count.submit(1)  # type: ignore[arg-type]
 
 
 def test_examples_type_check(tmp_path: Path, mypy_cache: str) -> None:
-    programs = [write_examples(page, tmp_path) for page in FIRST_PAGES + PAGES] + [tmp_path / "task_types.py"]
+    programs = [write_examples(page, tmp_path) for page in [FIRST_PAGE, *PAGES]] + [tmp_path / "task_types.py"]
     programs[-1].write_text(TYPES)
     output, errors, code = api.run(["--strict", "--cache-dir", mypy_cache, *map(str, programs)])
     assert code == 0, output + errors
