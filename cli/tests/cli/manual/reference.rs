@@ -46,7 +46,9 @@ fn append_help(page: &mut String, command: &[&str], typical_help: &str) {
     }
     let level = "#".repeat(command.len().max(1) + 1);
     let title = [&["arqon"], command].concat().join(" ");
-    writeln!(page, "\n{level} {title}\n\n```text\n{}\n```", help.trim_end()).unwrap();
+    // Each subcommand has a section that starts with the same summary.
+    let paragraphs: Vec<&str> = help.split("\n\n").filter(|paragraph| !paragraph.starts_with("Commands:")).collect();
+    writeln!(page, "\n{level} {title}\n\n```text\n{}\n```", paragraphs.join("\n\n").trim_end()).unwrap();
     if !shared.is_empty() {
         writeln!(page, "\n[Shared options](#shared-options): {}", shared.join(", ")).unwrap();
     }
