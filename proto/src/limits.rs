@@ -324,7 +324,7 @@ pub const REVOCATION_COUNT_MAX: usize = 5_000;
 pub const REVOCATION_COUNT_OF_TENANT: usize = 1_000;
 /// The token id or subject in a revocation entry, in bytes.
 pub const REVOCATION_NAME_SIZE_MAX: usize = 256;
-/// Lifetime of a revocation entry when the expiry of its tokens is unknown, in seconds.
+/// How long a revocation without an expiry is kept at least, in seconds. Later, a full list may reuse its slot.
 pub const REVOCATION_SECONDS_MAX: u64 = 366 * 24 * 3_600;
 
 /// Edges of one circuit.

@@ -35,16 +35,21 @@ class TaskOptions(QueueChange, total=False):
     uses: Mapping[str, float]
     """What one call or batch takes of its worker's offers, such as `{"gpu": 0.5, "vram_gb": 8}`."""
     priority: int
+    """The default priority of its jobs."""
     ttl: Seconds
+    """The default time to live of its jobs. It counts from submission, so it must exceed any `delay`."""
     retries: int
     """How often a job runs again after an exception. Default: 0, or 3 with `retry_on`."""
     retry_on: type[BaseException] | tuple[type[BaseException], ...]
     """The exceptions to retry. Default: `Exception`."""
     backoff: Seconds
+    """The delay before the first retry. Default: 1 s."""
     backoff_max: Seconds
+    """The longest delay before a retry. Default: 60 s."""
     timeout: Seconds
-    """The job fails if the function takes longer. Default: 1 hour."""
+    """The job fails, without a retry, if the function takes longer. Default: 1 hour."""
     lease: Seconds
+    """How long after its worker dies a job is delivered again. A running worker renews the lease. Default: 30 s."""
     linger: Seconds
     """How long a batch waits for more jobs. Default: 10 ms."""
     parallelism: int
@@ -57,13 +62,19 @@ class TaskOptions(QueueChange, total=False):
     schedule: str
     """A cron expression. The job has the default arguments."""
     zone: str
+    """The time zone of the schedule, such as `Europe/Berlin`."""
     overlap: Overlap
+    """What the schedule does if its previous job has not finished."""
     catch_up: CatchUp
+    """What the schedule does about runs that it has missed."""
     replays: Literal["no", "also", "only"]
+    """Whether its workers take the jobs of replays. Default: `"no"`."""
     replay_safe: bool
     """Whether a replay may run it. Use `False` if it sends mail, charges a card or writes to a database."""
     tracebacks: bool
+    """Whether the result of a failed job includes the traceback. Default: `True`."""
     capture_logging: bool
+    """Whether the `logging` records of a call go to its job's log. Default: `False`."""
 
 
 def _pick(options: Mapping[str, Any], *names: str) -> Any:
