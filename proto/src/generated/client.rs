@@ -2431,6 +2431,7 @@ pub enum ErrorCode {
     EffectUnknown = 31,
     QuotaExceeded = 32,
     NotApproved = 33,
+    TokenNotYetValid = 34,
 }
 impl ErrorCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2473,6 +2474,7 @@ impl ErrorCode {
             Self::EffectUnknown => "ERROR_CODE_EFFECT_UNKNOWN",
             Self::QuotaExceeded => "ERROR_CODE_QUOTA_EXCEEDED",
             Self::NotApproved => "ERROR_CODE_NOT_APPROVED",
+            Self::TokenNotYetValid => "ERROR_CODE_TOKEN_NOT_YET_VALID",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2512,6 +2514,7 @@ impl ErrorCode {
             "ERROR_CODE_EFFECT_UNKNOWN" => Some(Self::EffectUnknown),
             "ERROR_CODE_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
             "ERROR_CODE_NOT_APPROVED" => Some(Self::NotApproved),
+            "ERROR_CODE_TOKEN_NOT_YET_VALID" => Some(Self::TokenNotYetValid),
             _ => None,
         }
     }

@@ -186,10 +186,10 @@ impl Keyring {
         }
     }
 
-    /// Logs once that `server` rejects a client that others accept. Rejecting an expired token does not mean that the
-    /// server has different keys.
+    /// Logs once that `server` rejects a client that others accept. Rejecting a token for its times does not mean that
+    /// the server has different keys.
     pub(crate) fn log_rejection(&self, server: &Address, error: &Error) {
-        if error.exact_code() == Some(ErrorCode::TokenExpired) {
+        if matches!(error.exact_code(), Some(ErrorCode::TokenExpired | ErrorCode::TokenNotYetValid)) {
             return;
         }
         let mut state = self.state();
@@ -201,16 +201,21 @@ impl Keyring {
         }
     }
 
-    /// Maps a revocation, or a rejection by all servers. A client with renewable credentials that was accepted before
-    /// treats it as an outage and waits for the next token.
+    /// Maps a revocation, or a rejection by all servers. A client that was accepted before treats it as an outage if
+    /// waiting can help: its credentials are renewable, or the servers' clocks are behind the token.
     pub(crate) fn map_rejection(&self, servers: String, error: Error) -> Error {
+        let remedy = match error.exact_code() {
+            Some(ErrorCode::TokenNotYetValid) => "their clocks to reach it",
+            _ if self.renews() && error.code() == Some(ErrorCode::AuthenticationFailed) => "a new one",
+            _ => return error,
+        };
         let mut state = self.state();
-        if !self.renews() || state.accepted.is_none() || error.code() != Some(ErrorCode::AuthenticationFailed) {
+        if state.accepted.is_none() {
             return error;
         }
         if state.problem != error.to_string() {
             state.problem = error.to_string();
-            tracing::warn!(%error, "all servers reject the token; waiting for a new one");
+            tracing::warn!(%error, "all servers reject the token; waiting for {remedy}");
         }
         Error::Unreachable { servers, reason: error.to_string() }
     }

@@ -1,8 +1,11 @@
 //! Token expiry, with servers that do not report a token's lifetime.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use arqon_sdk::{Client, Credentials, NewEvent, Options, ProducerOptions, wire::ErrorCode};
@@ -40,6 +43,35 @@ async fn rejected_first_token_fails_connect() {
     bus.state().expired_tokens.insert("token-0".into());
     let rejected = Client::connect_with(Options::new(bus.servers(), ""), credentials).await.err().unwrap();
     assert_eq!(rejected.code(), Some(ErrorCode::AuthenticationFailed));
+}
+
+#[tokio::test]
+async fn an_accepted_client_waits_while_the_clocks_are_behind_its_token() {
+    let mut bus = Bus::start(1).await;
+    bus.state().create("t", 1);
+    let options = Options::new(bus.servers(), "token");
+    let client = Client::connect(options.clone()).await.unwrap();
+    let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
+    bus.state().clocks_behind = true;
+    bus.kill(0).await;
+    bus.restart(0).await;
+
+    let rejected = Client::connect(options).await.err().unwrap();
+    assert_eq!(rejected.exact_code(), Some(ErrorCode::TokenNotYetValid), "a new client fails at once");
+
+    let refused_count = || bus.state().seen["refused"];
+    let before = refused_count();
+    let mut published = pin!(producer.publish(NewEvent::new("a")));
+    let retried = async {
+        while refused_count() < before + 3 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        result = &mut published => panic!("the publish ended with {result:?}"),
+        () = retried => bus.state().clocks_behind = false,
+    }
+    assert_eq!(published.await.unwrap().offset, 0);
 }
 
 /// One node is configured with a different token key.

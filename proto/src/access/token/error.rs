@@ -64,12 +64,12 @@ impl TokenError {
         match self {
             Self::Missing => ErrorCode::TokenMissing,
             Self::Expired => ErrorCode::TokenExpired,
+            Self::NotYetValid => ErrorCode::TokenNotYetValid,
             Self::Revoked => ErrorCode::TokenRevoked,
             Self::Malformed(_) | Self::MissingClaim(_) | Self::Claim { .. } => ErrorCode::TokenMalformed,
             Self::Algorithm
             | Self::UnknownKey
             | Self::Signature
-            | Self::NotYetValid
             | Self::Kind(_)
             | Self::SettingsNotReceived
             | Self::IssuerKeysStale(_)

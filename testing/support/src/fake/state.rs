@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use arqon_proto::{Batch, JOB_ID_HEADER, Offset, TopicClass, check_records, encode_stamps, results_topic_of, wire};
+use arqon_proto::{
+    Batch, JOB_ID_HEADER, Offset, TokenError, TopicClass, check_records, encode_stamps, results_topic_of, wire,
+};
 use bytes::{Bytes, BytesMut};
 use wire::{ErrorCode, LeaseRef, frame::Body, list_offsets::At};
 
@@ -33,6 +35,8 @@ pub struct State {
     pub rejecting: BTreeSet<usize>,
     /// The nodes that report every token as revoked.
     pub revoking: BTreeSet<usize>,
+    /// The nodes' clocks are behind, so that no token is valid yet.
+    pub clocks_behind: bool,
     /// The cluster format version; 0 if not reported.
     pub format: u32,
     /// Requests seen, by the name of their body.
@@ -212,6 +216,10 @@ impl State {
             Body::Hello(_) if node.is_some_and(|node| self.revoking.contains(&node)) => {
                 let refusal = error(ErrorCode::AuthenticationFailed, "the token is revoked", "");
                 Err(wire::Error { exact: ErrorCode::TokenRevoked.into(), ..refusal })
+            }
+            Body::Hello(_) if self.clocks_behind => {
+                *self.seen.entry("refused").or_default() += 1;
+                Err(TokenError::NotYetValid.into())
             }
             Body::Hello(_) => {
                 let mut welcome = wire::Welcome { version: 1, tenant: "acme".into(), ..Default::default() };
