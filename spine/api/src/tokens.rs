@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use arqon_proto::{Feature, Session, limits::REVOCATION_SECONDS_MAX, wire};
 use arqon_spine_cluster::{cluster::Health, identity::Identity, routing::Router};
 use arqon_spine_core::{
-    error::{Error, ErrorKind, error},
+    error::{Error, ErrorKind, error, invalid},
     peer::{call_all, requests::HasSeenToken},
 };
 use wire::metadata_command::Command;
@@ -34,12 +34,14 @@ pub struct TokenApi {
 impl TokenApi {
     /// # Errors
     /// AUTHORIZATION_DENIED, or an error from the metadata group: OVERLOADED if the revocation list is full.
+    /// VALIDATION_ERROR, after the revocation is stored, if it names no tenant and matches tokens only of other tenants.
     pub async fn revoke(&self, session: &Session, request: wire::RevokeTokensRequest) -> Result<Revoked, Error> {
         authorize(session, &request)?;
         self.router.metadata.require_bootstrapped().await?;
         // If the time is in doubt, the later one revokes more.
         let now = self.health.clock.now_ms() / 1_000;
         let format = self.router.metadata.published().state.format();
+        let may_mean_another_tenant = request.tenant.is_empty() && session.administers_cluster();
         let revocation = wire::Revocation {
             tenant: tenant_of(session, request.tenant)?,
             id: request.id,
@@ -60,7 +62,17 @@ impl TokenApi {
             by = revocation.revoked_by,
             "tokens revoked"
         );
-        Ok(Revoked { is_seen: self.has_seen_token(&revocation).await, revocation })
+        let is_seen = self.has_seen_token(&revocation).await;
+        let in_any_tenant = wire::Revocation { tenant: String::new(), ..revocation.clone() };
+        if !is_seen && may_mean_another_tenant && self.has_seen_token(&in_any_tenant).await {
+            let message = format!(
+                "the revocation applies to your own tenant {:?}, but such a token was used only in another tenant, \
+                 where it stays valid; repeat the command with --tenant",
+                revocation.tenant
+            );
+            return Err(invalid("tenant", message));
+        }
+        Ok(Revoked { revocation, is_seen })
     }
 
     /// # Errors

@@ -179,7 +179,7 @@ fn listing_response<T>(listing: Listing<T>) -> Response<T> {
 fn revoked_response(Revoked { revocation, is_seen }: Revoked) -> Response<wire::RevokeTokensResponse> {
     let mut response = Response::new(wire::RevokeTokensResponse { revocation: Some(revocation) });
     if !is_seen {
-        let warning = "no node has seen such a token since it started; check the tenant and the spelling. \
+        let warning = "no node has seen such a token in this tenant since it started; check the tenant and the spelling. \
                        A subject must equal a token's subject, user name, email address or oid";
         response.metadata_mut().insert(WARNING_HEADER, MetadataValue::from_static(warning));
     }

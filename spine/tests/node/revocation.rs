@@ -65,6 +65,23 @@ async fn revoking_a_subject_that_no_node_has_seen_gives_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_without_a_tenant_fails_if_it_misses_a_token_of_another_tenant() {
+    let cluster = Cluster::start(3).await;
+    let ada = Claims { sub: "ada".into(), ..cluster.claims("shop", &[]) };
+    cluster.connect(2, &cluster.signer.mint(&ada).unwrap()).await;
+    let administrator = cluster.signer.mint(&cluster.claims("ops", &["admin:cluster"])).unwrap();
+    let revoke = async |tenant: &str, token: &str| {
+        cluster.control(0).await.revoke_tokens(authorized(by_subject("ada", tenant), token)).await
+    };
+    let refusal = revoke("", &administrator).await.unwrap_err();
+    assert!(refusal.message().contains("repeat the command with --tenant"), "{refusal}");
+    revoke("ops", &administrator).await.expect("the tenant is explicit");
+    let of_one_tenant = Claims { role: "admin".into(), ..cluster.claims("acme", &[]) };
+    revoke("", &cluster.signer.mint(&of_one_tenant).unwrap()).await.expect("it learns nothing about other tenants");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_is_kept_until_its_tokens_expire() {
     let cluster = Cluster::start(1).await;
     let mut control = cluster.control(0).await;

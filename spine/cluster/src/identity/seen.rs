@@ -9,9 +9,9 @@ use std::{
 use arqon_proto::{Session, wire};
 
 /// Entries of one generation. The older of two is dropped when the newer is full.
-const GENERATION_SIZE: usize = 50_000;
+const GENERATION_SIZE: usize = 100_000;
 
-/// Recently accepted tokens, as hashes of (tenant, token id) and of (tenant, subject).
+/// Recently accepted tokens, as hashes of (tenant, token id) and of (tenant, subject). An empty tenant matches any.
 #[derive(Default)]
 pub(super) struct RecentTokens {
     newer: BTreeSet<u64>,
@@ -29,8 +29,10 @@ impl RecentTokens {
         if self.newer.len() >= GENERATION_SIZE {
             self.older = mem::take(&mut self.newer);
         }
-        self.newer.insert(hash(&session.tenant, &session.id, ""));
-        self.newer.extend(session.names().map(|name| hash(&session.tenant, "", name)));
+        for tenant in [session.tenant.as_str(), ""] {
+            self.newer.insert(hash(tenant, &session.id, ""));
+            self.newer.extend(session.names().map(|name| hash(tenant, "", name)));
+        }
     }
 
     pub(super) fn has(&self, revocation: &wire::Revocation) -> bool {
