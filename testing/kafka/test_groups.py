@@ -17,6 +17,18 @@ def wait_for_assignments(members, counts):
     wait_until(is_balanced, f"assignments of {counts} partitions")
 
 
+def test_the_lag_is_a_range_while_a_partition_has_no_commit(kafka, brokers, group):
+    topic = f"{group}.events"
+    brokers.run("topic", "create", topic, "--partitions", "2")
+    for partition in 0, 1:
+        kafka.write(topic, b"a", b"b", partition=partition)
+    with kafka.member(topic, group) as member:
+        receive(member)
+        member.commit(offsets=[TopicPartition(topic, 0, 2)], asynchronous=False)
+    _, listed = brokers.arqon("group", "list", topic)
+    assert [(shown["lag"], shown["lag_max"]) for shown in listed["groups"]] == [(0, 2)]
+
+
 def test_a_group_resumes_from_its_commit_and_is_shown_natively(kafka, brokers, topic, group):
     kafka.write(topic, b"a", b"b", b"c")
     with kafka.member(topic, group, client_id="billing") as member:

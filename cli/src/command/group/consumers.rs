@@ -26,6 +26,21 @@ fn total_lag(group: &wire::ConsumerGroupStatus) -> u64 {
     group.partitions.iter().filter_map(lag).sum()
 }
 
+/// The events of partitions on which the group has no commit. It may start at their end, so these are not in its lag.
+fn uncounted_events(group: &wire::ConsumerGroupStatus) -> u64 {
+    let without_lag = group.partitions.iter().filter(|at| lag(at).is_none());
+    without_lag.map(|at| at.end.saturating_sub(at.log_start)).sum()
+}
+
+/// The lag as text: a range if it depends on where the group starts.
+fn lag_range(group: &wire::ConsumerGroupStatus, silent: &[u32]) -> String {
+    let lag = total_lag(group);
+    match uncounted_events(group) {
+        uncounted if uncounted > 0 && silent.is_empty() => format!("{lag}..{}", lag + uncounted),
+        _ => total(lag, silent),
+    }
+}
+
 /// The name and ID of the member that a partition is assigned to.
 fn owner(group: &wire::ConsumerGroupStatus, at: &wire::ConsumerPartitionStatus) -> Option<String> {
     let member = group.members.iter().find(|member| !at.owner.is_empty() && member.id == at.owner)?;
@@ -63,6 +78,7 @@ pub(super) fn list(topic: &str, groups: &wire::ListConsumerGroupsResponse, as_js
                 "members": group.members.len(),
                 "partitions": group.partitions.len(),
                 "lag": total_lag(group),
+                "lag_max": total_lag(group) + uncounted_events(group),
                 "empty_s": empty_s(group),
                 "waiting_partitions": waiting(group),
             })
@@ -75,7 +91,7 @@ pub(super) fn list(topic: &str, groups: &wire::ListConsumerGroupsResponse, as_js
             group.name.clone(),
             group.members.len().to_string(),
             group.partitions.len().to_string(),
-            total(total_lag(group), &groups.silent),
+            lag_range(group, &groups.silent),
         ]
     };
     let rows: Vec<Vec<String>> = groups.groups.iter().map(row).collect();

@@ -122,7 +122,8 @@ impl Backlogs {
         let lags = self.consumers.iter().flat_map(|group| {
             group.lags.iter().map(|(partition, lag)| ((group.labels(), [("partition", partition)]), *lag))
         });
-        out.gauges("consumer_lag_events", "Retained events after the consumer group's committed offset", lags)?;
+        let help = "Retained events after the consumer group's committed offset; absent until its first commit there";
+        out.gauges("consumer_lag_events", help, lags)?;
         let members = self.consumers.iter().map(|group| (group.labels(), group.offsets.member_count));
         out.gauges("consumer_members", "Members of the consumer group", members)
     }
