@@ -44,7 +44,7 @@ pub enum JobCommand {
     Cancel(cancel::CancelArgs),
     /// Submit failed and dead-lettered jobs again
     #[command(after_help = "Examples:\n  arqon job retry demo.jobs --state failed --since 2h --yes\n  \
-        arqon job retry demo.jobs/0/17 --pipeline\n\n\
+        arqon job retry demo.jobs/0/17\n\n\
         Each becomes a new job. Repeating the command does not retry the same job twice, as long as its queue \
         remembers job ids: for a day, or less if `arqon queue set --job-ids` is too low for its rate.")]
     Retry(retry::RetryArgs),

@@ -61,9 +61,9 @@ pub struct TokenArgs {
     #[arg(long, default_value = AUDIENCE_DEFAULT)]
     audience: String,
     /// Write the token to FILE, readable only by its owner; processes that use it as --token-file pick up the new token
-    #[arg(long, value_name = "FILE", conflicts_with = "json")]
+    #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Print one JSON document
+    /// Print one JSON document with the token's claims, and with the token unless --out is given
     #[arg(long)]
     json: bool,
 }
@@ -136,13 +136,14 @@ fn mint(args: &TokenArgs) -> Result<(), Failure> {
     let id = Uuid::now_v7().to_string();
     let token = signer.mint_with_id(&claims, &id).map_err(Failure::failed)?;
     if let Some(path) = &args.out {
-        return replace_secret(path, token.as_bytes());
+        replace_secret(path, token.as_bytes())?;
     }
+    let printed_token = args.out.is_none().then_some(token);
     if args.json {
-        let mut document = json!({ "token": token });
+        let mut document = json!({ "token": printed_token });
         document["claims"] = serde_json::to_value(&claims).map_err(Failure::failed)?;
         document["claims"]["jti"] = id.into();
         return output::json(&document);
     }
-    output::line(token)
+    printed_token.map_or(Ok(()), output::line)
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use crate::running::{Cluster, arqon, eventually, fail, run, succeed};
+use crate::running::{Cluster, arqon, documents, eventually, fail, run, succeed};
 
 /// Generous, even for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,6 +19,16 @@ fn renew(data: &Path, file: &Path, ttl: &str) {
     let who = ["--tenant", "local", "--subject", "ada", "--role", "admin"];
     let args = [&["token", "--key", &key, "--ttl", ttl, "--out", &out][..], &who].concat();
     assert_eq!(succeed(&mut arqon(&args), b""), "");
+}
+
+#[test]
+fn writing_a_token_to_a_file_can_print_its_id_but_not_the_token() {
+    let folder = tempfile::tempdir().unwrap();
+    succeed(arqon(&["token", "--new-key", "token.pem"]).current_dir(&folder), b"");
+    let args = ["token", "--key", "token.pem", "--tenant", "shop", "--subject", "ada", "--out", "ada.token", "--json"];
+    let printed = documents(arqon(&args).current_dir(&folder), b"").remove(0);
+    assert!(printed["claims"]["jti"].is_string() && printed["token"].is_null(), "{printed}");
+    assert!(fs::read_to_string(folder.path().join("ada.token")).unwrap().starts_with("ey"));
 }
 
 #[test]

@@ -19,7 +19,7 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Arguments of `arqon job retry`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RetryArgs {
-    /// Name of the jobs topic; with --pipeline, also one job as TOPIC/PARTITION/OFFSET
+    /// Name of the jobs topic, or one job as TOPIC/PARTITION/OFFSET, which implies --pipeline
     topic: String,
     /// Also retry the jobs of an exclusive queue that may have fired
     #[arg(long)]
@@ -47,7 +47,8 @@ pub struct RetryArgs {
 /// # Errors
 /// The user did not confirm, the filter is invalid, a step cannot be retried, or the cluster is unreachable or rejects the
 /// request. It is safe to run the command again.
-pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
+pub async fn retry(mut args: RetryArgs) -> Result<(), Failure> {
+    args.pipeline |= args.topic.parse::<EventPosition>().is_ok();
     let topic = &args.topic;
     let failed = select(&args).await?.refire(args.refire).live(args.live);
     warn_of(failed.filter_error());
@@ -147,7 +148,7 @@ fn phase_of(apps: &[AppStatus], pin: &str) -> Option<AppPhase> {
 
 async fn select(args: &RetryArgs) -> Result<FailedJobs, Failure> {
     let filter = args.filter.clone().filter()?;
-    let job = args.topic.parse::<EventPosition>().ok().filter(|_| args.pipeline);
+    let job = args.topic.parse::<EventPosition>().ok();
     if job.is_some() && filter != JobFilter::default() {
         return Err(Failure::usage(format!("{} is a single job; name its topic to use filters", args.topic)));
     }

@@ -142,7 +142,7 @@ def test_a_cancellation_ends_all_members_except_shared_ones(app, bus, arqon, tre
     with pytest.raises(BusError, match="its open step is shared"):
         arqon(f"job cancel {other.reference} --pipeline")
     with pytest.raises(BusError, match="it was cancelled"):
-        arqon(f"job retry {job.reference} --pipeline --yes")
+        arqon(f"job retry {job.reference} --yes")
     app.start(tree.leaf.name)
     assert (other.result(), tree.ran, job.pipeline().state) == (100, [100], "cancelled")
 
