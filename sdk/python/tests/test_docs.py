@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from mypy import api
 
-from arqonbus import LocalBus
+from arqonbus import LocalBus, TaskOptions
 
 ROOT = Path(__file__).parents[3]
 FIRST_PAGE = "docs/guides/python.md"
@@ -63,6 +63,12 @@ def test_the_first_task_runs_on_a_worker(tmp_path: Path) -> None:
         finally:
             worker.terminate()
     assert worker.returncode == 0
+
+
+def test_the_reference_lists_every_task_option() -> None:
+    page = (ROOT / "docs/reference/python-tasks.md").read_text()
+    first_cells = "".join(re.findall(r"^\| (`[^|]+)", page, re.MULTILINE))
+    assert set(TaskOptions.__annotations__) <= set(re.findall(r"`(\w+)`", first_cells))
 
 
 TYPES = """
