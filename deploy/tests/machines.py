@@ -40,7 +40,7 @@ STAND_INS = {
             as_user="setpriv --reuid $user --regid $user --groups $groups --no-new-privs env -i PATH=$PATH"
             for name in $(value RuntimeDirectory); do install -d -m 700 -o "$user" "/run/$name"; done
             [ -z "$(value ExecStartPre)" ] || $as_user $(value ExecStartPre)
-            bind=$(value BindReadOnlyPaths | tr : ' ')
+            bind=$(value BindReadOnlyPaths | grep -v ^- | tr : ' ') # without optional paths
             unshare --mount sh -c "${bind:+mount --bind $bind &&} exec $as_user $(value ExecStart)" \\
                 </dev/null >"/var/log/$unit.log" 2>&1 &
             echo $! >"/run/$unit.pid"
