@@ -93,7 +93,9 @@ impl Nemesis<'_> {
         let is_second = fault.is_network() && has(Fault::is_network) || fault.is_clock() && has(Fault::is_clock);
         let busy_count: usize = self.active.iter().map(|active| active.nodes.len()).sum();
         let finds_node = fault.is_network() || fault.is_exclusive() || busy_count < self.cluster.nodes().len();
-        !exists && !is_second && finds_node
+        // Its second restart waits for the nodes to be ready, and no other fault is healed meanwhile.
+        let is_booting = has(|active| active == Fault::ClockBoot);
+        !exists && !is_second && finds_node && !is_booting
     }
 
     /// Switches to a new subset of the faults.
