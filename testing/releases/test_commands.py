@@ -8,9 +8,14 @@ from pathlib import Path
 PROGRAM = os.environ["ARQON_PROGRAM"]
 CLI_TESTS = os.environ["ARQON_CLI_TESTS"]
 """The test binary of `cli/`, which can follow the guides of another tree."""
+CORRECTED = {
+    # Wrong result: it starts a canary on the evidence of jobs that only a retired version ran.
+    "0.5.0": {"canary": "cannot promote shout@3: 0 of 0 jobs succeeded in both versions"},
+}
+"""The guides that must fail with the current CLI, each with a part of its error."""
 
 
-def follow_guides(release, **variables):
+def follow_guides(release, corrected, **variables):
     source = (release.tree / "cli/tests/cli/manual/commands.rs").read_text()
     tests = [f"manual::commands::{name}" for name in re.findall(r"#\[test\]\nfn (\w+)", source)]
     ran = subprocess.run(
@@ -21,15 +26,17 @@ def follow_guides(release, **variables):
         text=True,
         check=False,
     )
-    assert f"test result: ok. {len(tests)} passed" in ran.stdout, ran.stdout
+    assert f" {len(tests) - len(corrected)} passed; {len(corrected)} failed" in ran.stdout, ran.stdout
+    for guide, error in corrected.items():
+        assert f"manual::commands::{guide} ... FAILED" in ran.stdout and error in ran.stdout, ran.stdout
 
 
 def test_the_guides_with_the_current_cli(release):
-    follow_guides(release)
+    follow_guides(release, CORRECTED.get(release.version, {}))
 
 
 def test_the_guides_with_the_released_cli(client):
-    follow_guides(client.release, ARQON_MANUAL_CLIENT=str(client.program))
+    follow_guides(client.release, {}, ARQON_MANUAL_CLIENT=str(client.program))
 
 
 def test_every_command_still_has_its_options(release):
