@@ -252,7 +252,7 @@ impl PipelineComparison<'_> {
                 for edge in &trial.edited_edges {
                     *tally.edited_counts.entry(edge.clone()).or_default() += 1;
                 }
-                if let Some(reason) = &trial.unjudged {
+                if let Some(reason) = trial.reason_without_runs() {
                     comparison.put_unjudged(*job, reason);
                 } else if trial.old.is_none() && trial.expected_json.is_none() {
                     comparison.put_unjudged(*job, "the case has no expected value");
