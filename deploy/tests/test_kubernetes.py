@@ -243,7 +243,7 @@ def test_secrets_are_never_replaced_and_tokens_end_without_a_newline(release):
 def test_the_console_serves_http_or_tls_and_restarts_no_other_pod(release):
     before = release.uids(), release.uids("shield")
     host = f"arqonbus-console.{release.domain}"
-    curl = ["curl", "--silent", "--fail", "--cacert", release.ca, "--connect-to", f"::{host}:7715"]
+    curl = ["curl", "--silent", "--show-error", "--fail", "--cacert", release.ca, "--connect-to", f"::{host}:7715"]
     release.arqon("topic", "create", "viewed.events", "--partitions=1")
     release.arqon("publish", "viewed.events", input="hello\n")
 
@@ -260,6 +260,8 @@ def test_the_console_serves_http_or_tls_and_restarts_no_other_pod(release):
     release.issue_certificates(found for found in manifests if found["metadata"]["name"] == "arqonbus-console")
     assert CONSOLE_URL in release.upgrade(f"console.url={CONSOLE_URL}")
     release.kubectl("rollout", "status", "deployment/arqonbus-console")
+    # The rollout ends while the old pod, which has no TLS, may still answer.
+    eventually(lambda: len(release.pods("console")) == 1)
     # Like an ingress, this verifies the Service's name and passes on the public one.
     assert "hello" in read_events(f"https://{host}/arqon", "--header", "Host: ops.example.com")
 
