@@ -203,8 +203,10 @@ impl Nemesis<'_> {
             self.record_proof(fault, node, false, "found no file to corrupt".to_owned());
             return Ok(Some(Self::over(fault, node)));
         };
+        // A running node never reads its identity file, so anything that it logs has another cause.
+        let needs_restart = while_down || path.ends_with("identity");
         let mut evidence =
-            if while_down { None } else { self.wait_for_detection(node, found_before, log_before, &path).await? };
+            if needs_restart { None } else { self.wait_for_detection(node, found_before, log_before, &path).await? };
         if evidence.is_none() {
             if self.cluster.runs(node) {
                 self.cluster.kill(node).await?;
