@@ -60,14 +60,25 @@ pub(crate) async fn serve(
     arqon_admin_port::serve(listener, access, router, CONNECTION_COUNT_MAX, stopped).await;
 }
 
-/// Ready while at least one broker accepts connections.
-async fn ready(State(shared): State<Arc<Shared>>) -> Response {
-    for server in &shared.config.servers {
+/// Ready while at least one broker accepts connections, once the Shield can verify its clients' tokens.
+async fn ready(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
+    if !reaches_any(&shared.config.servers).await {
+        return (StatusCode::SERVICE_UNAVAILABLE, "no broker is reachable\n");
+    }
+    if !shared.verifier.has_keys() {
+        let problem = "no node has sent the authentication settings; check spine.token_file and the Shield's log\n";
+        return (StatusCode::SERVICE_UNAVAILABLE, problem);
+    }
+    (StatusCode::OK, "ready\n")
+}
+
+async fn reaches_any(servers: &[String]) -> bool {
+    for server in servers {
         if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await, Ok(Ok(_))) {
-            return (StatusCode::OK, "ready\n").into_response();
+            return true;
         }
     }
-    (StatusCode::SERVICE_UNAVAILABLE, "no broker is reachable\n").into_response()
+    false
 }
 
 async fn metrics(State(shared): State<Arc<Shared>>) -> Response {

@@ -58,6 +58,11 @@ impl Identity {
         self.current.borrow().clone()
     }
 
+    /// Whether any token can be verified yet.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.current.borrow().is_some()
+    }
+
     /// Verifies `token` at `now` (Unix seconds), and returns its session.
     pub(crate) fn verify(&self, token: &str, now: u64) -> Result<Session, TokenError> {
         let Some(verifier) = self.verifier() else { return Err(TokenError::SettingsNotReceived) };
