@@ -214,7 +214,7 @@ impl Client {
         Ok(phases)
     }
 
-    /// For each [`Event::cause`] of a result or dead letter of `topic`: whether that job may have fired hardware.
+    /// For each [`cause`](crate::Event::cause) of a result or dead letter of `topic`: whether that job may have fired hardware.
     ///
     /// In an exclusive queue, every job may have, however it ended and even if it is repeatable, unless the log shows that
     /// it never had a pulse. In other queues, none has.
