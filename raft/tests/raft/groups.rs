@@ -254,6 +254,8 @@ async fn busy_group_stays_in_the_coalesced_heartbeats() {
     // Longer than a group stays in them without a sign of life from openraft, plus the silence that is allowed below.
     let checked_from = tokio::time::Instant::now() + Duration::from_secs(8);
     let mut pace = tokio::time::interval(Duration::from_millis(20));
+    // By default, a tick returns the time at which it was due, which falls ever further behind on a slow machine.
+    pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let writes = async {
         // Only coalesced heartbeats end the silence.
         while pace.tick().await < checked_from || leader.group.leader_silence() > Duration::from_secs(1) {

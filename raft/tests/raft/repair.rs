@@ -733,7 +733,7 @@ async fn replica_that_lost_a_range_across_the_log_start_of_a_quorum_is_abandoned
     cluster.stop(&others).await;
 }
 
-/// An isolated leader wrote an entry that no other replica received. A later leader overwrote it, and then the original
+/// A leader wrote an entry that no other replica has stored. A later leader overwrote it, and then the original
 /// was damaged. It was never committed, and no replica can supply it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_needs_a_damaged_overwritten_entry_is_abandoned() {
@@ -741,12 +741,17 @@ async fn replica_that_needs_a_damaged_overwritten_entry_is_abandoned() {
     cluster.publish(0..COUNT).await;
     let at = cluster.leader().await;
     let others = [(at + 1) % 3, (at + 2) % 3];
-    cluster.stop(&others).await;
+    // The followers refuse the entry but still answer heartbeats. Without those, the leader would reject the proposal.
+    for other in others {
+        cluster.set_space(other, Some(DiskSpace { free_size: 0, total_size: 1 << 40 }), SpaceState::Full).await;
+    }
     let group = cluster.node(at).group.clone();
     let unreplicated = group.propose(group.status().term, batch(payload(COUNT))).await.unwrap();
     // Saving the vote waits for earlier appends.
     group.log().save_vote(group.log().vote().unwrap()).await.unwrap();
     drop((unreplicated, group));
+    // A successor would overwrite the entry before it is damaged.
+    cluster.stop(&others).await;
     cluster.stop(&[at]).await;
     cluster.damage_retained(at, COUNT);
     cluster.restart(&others).await;
@@ -819,30 +824,38 @@ async fn replica_with_outdated_members_is_abandoned_too() {
 async fn leader_without_a_retention_checkpoint_transfers_leadership() {
     let mut cluster = Cluster::start().await;
     cluster.publish(0..1).await;
-    let leader = cluster.leader().await;
-    let [down, successor] = [(leader + 1) % 3, (leader + 2) % 3];
+    cluster.nodes.iter().flatten().for_each(|node| node.group.set_elections_enabled(false));
+    let intact = cluster.leader().await;
+    let down = (intact + 1) % 3;
+    let damaged = (intact + 2) % 3;
     cluster.stop(&[down]).await;
     cluster.publish(1..COUNT).await;
-    for at in [leader, successor] {
+    for at in [intact, damaged] {
         trim(cluster.node(at), 40).await.unwrap();
     }
-    let dir = format!("logs/{GROUP}-{}", 101 + leader);
-    let names = cluster.disks[leader].list(&dir).unwrap();
+    // The checkpoint is lost before its replica leads. A leader may already have read it, and would send that copy.
+    let dir = format!("logs/{GROUP}-{}", 101 + damaged);
+    let names = cluster.disks[damaged].list(&dir).unwrap();
     let checkpoints: Vec<_> = names.iter().filter(|name| name.starts_with("checkpoint")).collect();
     assert!(!checkpoints.is_empty(), "{names:?}");
     for name in checkpoints {
         let path = format!("{dir}/{name}");
-        let bytes = cluster.disks[leader].bytes(&path).unwrap();
-        cluster.disks[leader].set_bytes(&path, &bytes[..bytes.len() / 2]).unwrap();
+        let bytes = cluster.disks[damaged].bytes(&path).unwrap();
+        cluster.disks[damaged].set_bytes(&path, &bytes[..bytes.len() / 2]).unwrap();
     }
+    let mut status = cluster.node(intact).group.watch();
+    let term = status.borrow().term;
+    cluster.node(intact).group.transfer_leader(NodeId(damaged as u64 + 1)).await.unwrap();
+    timeout(TIMEOUT, status.wait_for(|status| status.term > term)).await.expect("a new term").unwrap();
     cluster.restart(&[down]).await;
+    cluster.node(down).group.set_elections_enabled(false);
     let mut readable = cluster.node(down).group.readable();
     let caught_up = readable.wait_for(|readable| readable.index >= Some(RaftIndex(COUNT as u64)));
     timeout(TIMEOUT, caught_up).await.expect("the follower gets the state").unwrap();
     for at in 0..3 {
         assert_eq!(cluster.node(at).group.stopped(), None);
     }
-    assert_eq!(cluster.leader().await, successor);
+    assert_eq!(cluster.leader().await, intact);
     cluster.publish(COUNT..COUNT + 2).await;
     cluster.stop(&[0, 1, 2]).await;
 }
