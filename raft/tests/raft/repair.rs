@@ -741,7 +741,7 @@ async fn replica_that_needs_a_damaged_overwritten_entry_is_abandoned() {
     cluster.publish(0..COUNT).await;
     let at = cluster.leader().await;
     let others = [(at + 1) % 3, (at + 2) % 3];
-    // The followers refuse the entry but still answer heartbeats. Without those, the leader would reject the proposal.
+    // A leader rejects proposals unless a quorum responds. Followers with a full disk respond, but store nothing.
     for other in others {
         cluster.set_space(other, Some(DiskSpace { free_size: 0, total_size: 1 << 40 }), SpaceState::Full).await;
     }
@@ -750,7 +750,7 @@ async fn replica_that_needs_a_damaged_overwritten_entry_is_abandoned() {
     // Saving the vote waits for earlier appends.
     group.log().save_vote(group.log().vote().unwrap()).await.unwrap();
     drop((unreplicated, group));
-    // A successor would overwrite the entry before it is damaged.
+    // If the leader stopped first, a follower could take over and overwrite the entry before the test damages it.
     cluster.stop(&others).await;
     cluster.stop(&[at]).await;
     cluster.damage_retained(at, COUNT);
@@ -833,7 +833,7 @@ async fn leader_without_a_retention_checkpoint_transfers_leadership() {
     for at in [intact, damaged] {
         trim(cluster.node(at), 40).await.unwrap();
     }
-    // The checkpoint is lost before its replica leads. A leader may already have read it, and would send that copy.
+    // Damage a follower's checkpoint, then make it the leader. The current leader may already hold a copy in memory.
     let dir = format!("logs/{GROUP}-{}", 101 + damaged);
     let names = cluster.disks[damaged].list(&dir).unwrap();
     let checkpoints: Vec<_> = names.iter().filter(|name| name.starts_with("checkpoint")).collect();
