@@ -1,12 +1,9 @@
 //! Downloaded objects, in memory. All readers of a node share one cache, and with it one limit on memory and one on
 //! concurrent downloads. Nothing is written to disk, so old data never competes with the log for space.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{
     Batch,
     wire::{Extent, LostObject},
@@ -80,7 +77,7 @@ impl Cache {
     /// Bytes in use.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner).cost
+        self.slots.lock().cost
     }
 
     /// The objects that reads found missing or damaged, without those that are back or have expired. It reads them again,
@@ -91,18 +88,17 @@ impl Cache {
         wait: Duration,
         is_retained: impl Fn(u64, u64) -> bool,
     ) -> Vec<LostObject> {
-        let lock = || self.losses.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = lock().clone();
+        let known = self.losses.lock().clone();
         let mut reads = Vec::new();
         for (name, (extent, _)) in &known {
             if parse_partition_object(name).is_some_and(|(group, _)| is_retained(group, extent.last_index)) {
                 reads.push(timeout(wait, self.get(archive, extent)));
             } else {
-                lock().remove(name);
+                self.losses.lock().remove(name);
             }
         }
         join_all(reads).await;
-        let remaining = lock().clone();
+        let remaining = self.losses.lock().clone();
         remaining.into_iter().map(|(name, (_, cause))| LostObject { name, problem: cause.message }).collect()
     }
 
@@ -128,7 +124,7 @@ impl Cache {
 
     fn start(&self, archive: &Archive, extent: &Extent) -> Download {
         let name = &object_of(extent).name;
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         slots.use_count += 1;
         let last_use = slots.use_count;
         if let Some(slot) = slots.by_name.get_mut(name)
@@ -159,7 +155,7 @@ impl Cache {
                 // It was evicted, and no reader waits for it.
                 () = sender.closed() => {}
                 content = async { (downloads.acquire().await, load(&archive, &extent).await).1 } => {
-                    let mut losses = losses.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut losses = losses.lock();
                     match &content {
                         Ok(_) => drop(losses.remove(&name)),
                         Err(cause) if cause.is_loss() && losses.len() < LOSS_COUNT_MAX => {

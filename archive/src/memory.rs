@@ -1,11 +1,8 @@
 //! An object store in memory, for tests and the simulation.
 
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
+use antidote::Mutex;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::time::Instant;
@@ -30,10 +27,6 @@ impl MemoryStore {
         Self { url: url.to_owned(), objects: Arc::default(), created_at: Instant::now() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Objects> {
-        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn key(&self, name: &str) -> (String, String) {
         (self.url.clone(), name.to_owned())
     }
@@ -51,7 +44,7 @@ impl ObjectStore for MemoryStore {
     }
 
     fn put<'a>(&'a self, name: &'a str, bytes: Bytes, mode: PutMode) -> BoxFuture<'a, Result<(), Error>> {
-        let mut objects = self.lock();
+        let mut objects = self.objects.lock();
         if mode == PutMode::Create && objects.contains_key(&self.key(name)) {
             return ready(Err(Error::of_object(ErrorKind::Exists, &self.url, name, "already exists"))).boxed();
         }
@@ -60,12 +53,12 @@ impl ObjectStore for MemoryStore {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, Error>> {
-        let found = self.lock().get(&self.key(name)).map(|(bytes, _)| bytes.clone());
+        let found = self.objects.lock().get(&self.key(name)).map(|(bytes, _)| bytes.clone());
         ready(found.ok_or_else(|| Error::missing(&self.url, name))).boxed()
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, Error>> {
-        let objects = self.lock();
+        let objects = self.objects.lock();
         let found = objects.iter().filter(|((url, name), _)| *url == self.url && Path::new(name).starts_with(prefix));
         let listed = found.map(|((_, name), (bytes, modified_ms))| Listed {
             name: name.clone(),
@@ -76,7 +69,7 @@ impl ObjectStore for MemoryStore {
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        self.lock().remove(&self.key(name));
+        self.objects.lock().remove(&self.key(name));
         ready(Ok(())).boxed()
     }
 }

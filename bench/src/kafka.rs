@@ -13,9 +13,9 @@ use std::{
     io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
     process::{ChildStdin, ChildStdout, Stdio},
-    sync::{Mutex, PoisonError},
 };
 
+use antidote::Mutex;
 use arqon_jepsen::Cluster;
 pub use jars::Jars;
 use serde::de::DeserializeOwned;
@@ -92,7 +92,7 @@ impl Kafka {
     /// # Errors
     /// The command fails, which includes failed verification.
     pub fn request<T: DeserializeOwned>(&self, command: &str) -> Result<T, String> {
-        let (input, output) = &mut *self.pipes.lock().unwrap_or_else(PoisonError::into_inner);
+        let (input, output) = &mut *self.pipes.lock();
         let mut line = String::new();
         match writeln!(input, "{command}").and_then(|()| output.read_line(&mut line)) {
             Ok(1..) => serde_json::from_str(&line).map_err(|_| format!("Kafka: {command}: {}", line.trim_end())),

@@ -1,8 +1,8 @@
 //! Shows the progress and warnings of `arqon_admin` operations on standard error.
 
 use std::io::IsTerminal;
-use std::sync::{Mutex, PoisonError};
 
+use antidote::Mutex;
 use arqon_admin::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
@@ -24,7 +24,7 @@ impl Bars {
     }
 
     pub(crate) fn show(&self, progress: Progress) {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         match progress {
             Progress::Verifying { bytes } => *current = bar(bytes, "bytes verified"),
             Progress::Copying { events } => *current = bar(events, "events"),

@@ -1,8 +1,9 @@
 //! One request to the API: its parameters, and the viewer's connections.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use antidote::Mutex;
 use arqon_admin::{Control, Progress, trace::EventPosition};
 use arqon_proto::{Need, Permission, Session, wire};
 use arqon_sdk::Client;
@@ -127,7 +128,7 @@ pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 impl Warnings {
     pub(crate) fn add(&self, warning: impl Display) {
         let warning = without_flags(&warning.to_string());
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if !all.contains(&warning) {
             all.push(warning);
         }
@@ -139,7 +140,7 @@ impl Warnings {
     }
 
     pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

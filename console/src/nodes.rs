@@ -1,9 +1,10 @@
 //! The connections to the nodes: one control channel for each node, and one SDK client for each token in use.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use antidote::Mutex;
 use arqon_admin::{Control, ControlNodes, endpoint};
 use arqon_proto::tls_client;
 use arqon_sdk::{Client, Credentials, Options, Producer, ProducerOptions};
@@ -38,10 +39,6 @@ pub(crate) struct Connection {
     pub client: Client,
     /// By topic. They are reused, because each new producer takes a slot in the partition's deduplication state.
     producers: Mutex<HashMap<String, Producer>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Cluster {
@@ -80,7 +77,7 @@ impl Nodes {
 
     /// The control planes, connected again if the CA file has changed. A missing or invalid file changes nothing.
     fn control(&self) -> Arc<ControlNodes> {
-        let mut control = lock(&self.control);
+        let mut control = self.control.lock();
         if let Ok(Some(ca)) = self.cluster.ca()
             && control.0.as_ref() != Some(&ca)
             && tls_client(&ca, None).is_ok()
@@ -109,7 +106,7 @@ impl Nodes {
 
     /// The client of a token that has been authenticated. It connects with its first request.
     pub(crate) fn connection(&self, token: &str) -> Result<Arc<Connection>, Error> {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.lock();
         if let Some((connection, used)) = connections.get_mut(token) {
             *used = Instant::now();
             return Ok(connection.clone());
@@ -125,17 +122,17 @@ impl Nodes {
     }
 
     pub(crate) fn close_idle_clients(&self) {
-        lock(&self.connections).retain(|_, (_, used)| used.elapsed() < CLIENT_IDLE_TIME);
+        self.connections.lock().retain(|_, (_, used)| used.elapsed() < CLIENT_IDLE_TIME);
     }
 }
 
 impl Connection {
     pub(crate) async fn producer(&self, topic: &str) -> Result<Producer, Error> {
-        if let Some(producer) = lock(&self.producers).get(topic) {
+        if let Some(producer) = self.producers.lock().get(topic) {
             return Ok(producer.clone());
         }
         let producer = self.client.producer(topic, ProducerOptions::default()).await?;
-        let mut producers = lock(&self.producers);
+        let mut producers = self.producers.lock();
         if producers.len() >= PRODUCER_COUNT_MAX {
             producers.clear();
         }
@@ -144,6 +141,6 @@ impl Connection {
 
     /// A producer stays failed after some errors, such as the deletion of its topic.
     pub(crate) fn forget_producer(&self, topic: &str) {
-        lock(&self.producers).remove(topic);
+        self.producers.lock().remove(topic);
     }
 }

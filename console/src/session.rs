@@ -1,8 +1,8 @@
 //! Signing in. The session is the viewer's own token, in a cookie that scripts cannot read.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
+use antidote::Mutex;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
@@ -21,12 +21,12 @@ pub(crate) struct LoginCodes(Mutex<HashMap<String, String>>);
 impl LoginCodes {
     pub(crate) fn issue(&self, token: &str) -> String {
         let code = uuid::Uuid::new_v4().simple().to_string();
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(code.clone(), token.to_owned());
+        self.0.lock().insert(code.clone(), token.to_owned());
         code
     }
 
     fn redeem(&self, code: &str) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(code)
+        self.0.lock().remove(code)
     }
 }
 

@@ -57,13 +57,11 @@ use std::{
     fs::File,
     io::{BufWriter, Write},
     path::{Path, PathBuf},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Instant,
 };
 
+use antidote::{Mutex, MutexGuard};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// The process name of fault injection.
@@ -392,7 +390,7 @@ impl Writer {
     }
 
     fn lock(&self) -> MutexGuard<'_, WriterInner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Writes `line` with the current time. A write error is reported by [`Writer::finish`].

@@ -1,11 +1,8 @@
 //! Samples the memory use of running nodes.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use tokio::time::interval;
 
 use crate::history::{Line, Value, Writer};
@@ -19,7 +16,7 @@ pub(crate) struct Running(Arc<Mutex<BTreeMap<u64, u32>>>);
 
 impl Running {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a node's new process id.

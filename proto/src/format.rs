@@ -6,6 +6,9 @@
 /// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
 pub const FORMAT_NEWEST: u32 = 19;
 
+/// The oldest format at which a cluster serves clients. A cluster or partition with an older one raises itself to it.
+pub const FORMAT_MIN: u32 = 19;
+
 macro_rules! features {
     ($($format:literal $name:ident $description:literal)*) => {
         /// A feature that needs a minimum cluster format.

@@ -68,7 +68,7 @@ pub use batches::stamp::{
 };
 pub use batches::timestamps::{BatchTimestamps, NO_TIMESTAMP};
 pub use error::{DecodeError, POLICY_TIME_FIELD, code_name};
-pub use format::{FORMAT_NEWEST, Feature, aliases::*};
+pub use format::{FORMAT_MIN, FORMAT_NEWEST, Feature, aliases::*};
 pub use ids::{GroupId, NodeId, Offset, PartitionId, RaftIndex, ReplicaId, Term, partition_of};
 pub use jobs::artifact::{
     ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, ARTIFACT_SEAL_SCHEMA, ARTIFACTS_HEADER, ArtifactName,

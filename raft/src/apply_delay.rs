@@ -5,11 +5,9 @@
 //! follower withholds most commit indexes from openraft. This is safe, because any later one covers them. The log
 //! still records each one: recovery can skip and repair a damaged entry only if it is known to be committed.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use antidote::Mutex;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
@@ -41,13 +39,9 @@ impl ApplyDelay {
         Self { delay_max, state: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Suspends the delay, because a client reads from this replica.
     pub(crate) fn note_read(&self) {
-        self.lock().read_at = Some(Instant::now());
+        self.state.lock().read_at = Some(Instant::now());
     }
 
     /// Takes the commit index out of an append of `size` bytes, if it can wait. It is before the append's last entry.
@@ -55,7 +49,7 @@ impl ApplyDelay {
         // The leader sends another commit index only if it has yet to commit one of these entries.
         let is_followed = append.entries.last().is_some_and(|last| Some(last.log_id) > append.leader_commit);
         let now = Instant::now();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.entry_count += append.entries.len();
         state.size += size;
         let is_due = now - *state.since.get_or_insert(now) >= self.delay_max

@@ -11,13 +11,11 @@
 use std::{
     collections::BTreeSet,
     ops::Range,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
+use antidote::Mutex;
 use openraft::EntryPayload;
 use tokio::time::{Instant, sleep_until};
 
@@ -37,7 +35,7 @@ impl CopyBudget {
     fn reserve(&self, size: u64, bytes_per_second: u64) -> Instant {
         let now = Instant::now();
         let earliest = now.checked_sub(BURST).unwrap_or(now);
-        let mut used_until = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used_until = self.0.lock();
         let start = used_until.map_or(now, |until| until.max(earliest));
         *used_until.insert(start + Duration::from_secs_f64(size as f64 / bytes_per_second.max(1) as f64))
     }
@@ -60,13 +58,9 @@ pub(crate) struct CopyLimit {
 }
 
 impl CopyLimit {
-    fn lock(&self) -> MutexGuard<'_, Option<LimitedCopy>> {
-        self.copy.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts or updates a copy. Returns the end of its limited entries, which an update does not change.
     pub(crate) fn set(&self, mut copy: LimitedCopy) -> u64 {
-        let mut current = self.lock();
+        let mut current = self.copy.lock();
         if let Some(known) = current.as_ref().filter(|it| it.term == copy.term && it.learners == copy.learners) {
             copy.indexes.end = known.indexes.end;
         }
@@ -75,14 +69,14 @@ impl CopyLimit {
     }
 
     pub(crate) fn clear(&self) {
-        let mut current = self.lock();
+        let mut current = self.copy.lock();
         self.is_set.store(false, Relaxed);
         *current = None;
     }
 
     /// Whether `target` is a learner of the latest copy.
     pub(crate) fn applies_to(&self, target: u64) -> bool {
-        self.is_set.load(Relaxed) && self.lock().as_ref().is_some_and(|copy| copy.learners.contains(&target))
+        self.is_set.load(Relaxed) && self.copy.lock().as_ref().is_some_and(|copy| copy.learners.contains(&target))
     }
 
     /// Waits until the leader of `term` may send `entries` to `target`.
@@ -99,7 +93,7 @@ impl CopyLimit {
 
     /// The size of the limited entries among `entries`, and their rate.
     fn size_and_rate(&self, term: u64, target: u64, entries: &[Entry]) -> Option<(u64, u64)> {
-        let mut current = self.lock();
+        let mut current = self.copy.lock();
         if current.take_if(|copy| copy.term < term).is_some() {
             self.is_set.store(false, Relaxed);
         }

@@ -6,12 +6,13 @@ use std::{
     collections::{BTreeSet, HashMap},
     ops::RangeInclusive,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{GroupId, NodeId, RaftIndex, ReplicaId};
 use arqon_storage::{Damage, Log};
 use tokio::{
@@ -76,7 +77,7 @@ impl Drop for Waiter {
 
 impl RegisteredLog {
     pub(crate) fn state(&self) -> MutexGuard<'_, RepairState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wait_for(self: Arc<Self>, index: RaftIndex, wake: &Notify) -> Waiter {
@@ -131,7 +132,7 @@ impl Default for Repairs {
 
 impl Repairs {
     pub(crate) fn logs(&self) -> MutexGuard<'_, HashMap<GroupId, Arc<RegisteredLog>>> {
-        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.logs.lock()
     }
 
     pub(crate) fn registered(&self, group: GroupId) -> Option<Arc<RegisteredLog>> {

@@ -2,12 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
+use antidote::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use arqon_proto::{GroupId, NodeId, ReplicaId, wire};
 
 use crate::group::Group;
@@ -26,15 +24,15 @@ pub(crate) struct GroupTable {
 
 impl GroupTable {
     pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, groups: RwLock::default(), is_changed: AtomicBool::default() }
+        Self { node, groups: RwLock::new(Default::default()), is_changed: AtomicBool::default() }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, HashMap<GroupId, Replica>> {
-        self.groups.read().unwrap_or_else(PoisonError::into_inner)
+        self.groups.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, HashMap<GroupId, Replica>> {
-        let groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.write();
         self.is_changed.store(true, SeqCst);
         groups
     }

@@ -3,10 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
+use antidote::Mutex;
 use arqon_proto::{GroupId, NodeId, ReplicaId, wire};
 use arqon_storage::Store;
 use bytes::Bytes;
@@ -366,7 +367,7 @@ impl Host {
                     (None, None) => open_error(error),
                 }
             })?;
-            self.lock_open_failures().forget((group, replica));
+            self.inner.open_failures.lock().forget((group, replica));
             let apply_delay = ApplyDelay::new(commit_delay_max);
             let parts = Parts { raft: raft.clone(), liveness, apply_delay, copy_limit, appended, repairs };
             let handle = Group::new(group, replica, parts, log, readable, blank, halt);
@@ -408,11 +409,7 @@ impl Host {
     /// Whether the replica failed to open, and will be quarantined if further attempts keep failing.
     #[must_use]
     pub fn is_failing_to_open(&self, group: GroupId, replica: ReplicaId) -> bool {
-        self.lock_open_failures().contains((group, replica))
-    }
-
-    fn lock_open_failures(&self) -> MutexGuard<'_, OpenFailures> {
-        self.inner.open_failures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.open_failures.lock().contains((group, replica))
     }
 
     /// Whether the other reachable voters form a quorum.
@@ -429,7 +426,7 @@ impl Host {
         source: io::Error,
     ) -> OpenError {
         let (group, replica) = at;
-        if self.lock_open_failures().should_abandon(at, has_quorum_without_self, Instant::now()) {
+        if self.inner.open_failures.lock().should_abandon(at, has_quorum_without_self, Instant::now()) {
             return self.quarantine(group, replica, format!("data needed to open it could not be repaired: {source}"));
         }
         OpenError::Io { group, replica, source }
@@ -481,7 +478,7 @@ impl Host {
     pub fn delete(&self, group: GroupId, replica: ReplicaId) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             self.close(group).await;
-            self.lock_open_failures().forget((group, replica));
+            self.inner.open_failures.lock().forget((group, replica));
             self.shared.store.delete_log(group, replica)
         })
     }
@@ -575,7 +572,7 @@ impl Host {
             stream::iter(&groups).for_each_concurrent(STOP_COUNT_MAX, save_state).await;
             self.shared.stopping.send_replace(true);
             // Wait for the port to be released, so the node can be restarted immediately.
-            let accepting = self.inner.accepting.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let accepting = self.inner.accepting.lock().take();
             if let Some(accepting) = accepting {
                 accepting.await.ok();
             }

@@ -4,12 +4,9 @@
 //! for followers is the checkpoint at the retention point, never at the last applied entry, because installing a
 //! snapshot drops the follower's log up to its position.
 
-use std::{
-    fmt::Display,
-    io,
-    sync::{Mutex, PoisonError},
-};
+use std::{fmt::Display, io};
 
+use antidote::Mutex;
 use arqon_proto::planted;
 use arqon_proto::{Batch, BatchKind, DecodeError, Offset, RaftIndex, Term, limits, wire};
 use arqon_storage::{CheckpointKind, Log, LogPosition, ReadError};
@@ -178,7 +175,7 @@ impl Machine {
         activity: impl Display,
         work: impl FnOnce(&mut dyn StateMachine) -> T,
     ) -> io::Result<T> {
-        let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.get_mut();
         self.halt.guard(activity, || work(inner.as_mut()))
     }
 
@@ -433,7 +430,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         // openraft purges the log next, which moves it to this position and saves the checkpoint. A crash in between
         // leaves the old log intact.
         let installed = Installed { position: position(last), next_offset: self.next_offset, checkpoint: snapshot };
-        *self.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(installed);
+        *self.installed.lock() = Some(installed);
         Ok(())
     }
 

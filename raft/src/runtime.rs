@@ -10,7 +10,6 @@ mod watch;
 use std::{
     cell::Cell,
     future::{Future, Ready, ready},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -93,10 +92,6 @@ impl AsyncRuntime for Runtime {
 /// the task yield. So does one that was just skipped: openraft's tick loop asks again for a deadline it has not reached.
 fn may_skip(now: Instant, deadline: Instant) -> bool {
     now < deadline && deadline < now + SLEEP_MIN && SKIPPED.replace(Some(deadline)) != Some(deadline)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

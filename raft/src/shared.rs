@@ -1,10 +1,11 @@
 //! The state that the host shares with its tasks: the peer server, heartbeats, repair and openraft's network.
 
 use std::sync::{
-    Arc, PoisonError, RwLock,
+    Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use antidote::RwLock;
 use arqon_proto::{GroupId, NodeId};
 use arqon_storage::Store;
 use bytes::Bytes;
@@ -41,7 +42,7 @@ impl Shared {
             copy_budget: CopyBudget::default(),
             stopping: watch::Sender::new(false),
             abstains: AtomicBool::new(false),
-            forward: RwLock::default(),
+            forward: RwLock::new(None),
         }
     }
 
@@ -51,11 +52,11 @@ impl Shared {
     }
 
     pub(crate) fn set_forward_handler(&self, handler: Option<ForwardHandler>) {
-        *self.forward.write().unwrap_or_else(PoisonError::into_inner) = handler;
+        *self.forward.write() = handler;
     }
 
     pub(crate) async fn handle_forward(&self, from: NodeId, kind: String, body: Bytes) -> Result<Bytes, String> {
-        let handler = self.forward.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let handler = self.forward.read().clone();
         match handler {
             Some(handler) => handler(from, kind, body).await,
             None => Err("node is starting".into()),

@@ -26,10 +26,11 @@ use std::{
     fmt::Debug,
     io,
     ops::{Bound, RangeBounds, RangeInclusive},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{Batch, BatchKind, Offset, RaftIndex, Term, limits, wire};
 use arqon_storage::{CheckpointKind, Log, LogPosition, ReadError};
 use bytes::Bytes;
@@ -86,7 +87,7 @@ impl Appended {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(u64, oneshot::Sender<()>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -413,7 +414,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
         let through = position(&through);
-        let installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let installed = self.installed.lock().take();
         match installed {
             // Keep the entries after the snapshot: a quorum may depend on this copy.
             Some(snapshot) if snapshot.position == through && self.holds(through).await? => {
@@ -565,7 +566,7 @@ mod tests {
             let position = LogPosition { term: Term(term), index: RaftIndex(index) };
             let checkpoint = Bytes::from_static(b"state");
             let installed = Installed { position, next_offset: Offset(index + 1), checkpoint };
-            *store.installed.lock().unwrap() = Some(installed);
+            *store.installed.lock() = Some(installed);
             store.purge(log_id(position)).await.unwrap();
             assert_eq!(store.log.purged(), Some(position));
             assert_eq!(store.try_get_log_entries(..).await.unwrap().len(), kept);

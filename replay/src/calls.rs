@@ -102,7 +102,7 @@ pub(crate) struct MadeCall {
 }
 
 pub(crate) fn sha256(payload: &[u8]) -> String {
-    digest(&SHA256, payload).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, payload))
 }
 
 impl Header {

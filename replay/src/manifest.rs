@@ -224,6 +224,5 @@ fn combined(digests: impl IntoIterator<Item = (Job, ring::digest::Digest)>) -> S
 }
 
 pub(super) fn digest_text(digest: ring::digest::Digest) -> String {
-    let hex: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("sha256:{hex}")
+    format!("sha256:{}", hex::encode(digest))
 }

@@ -9,10 +9,11 @@ mod member;
 mod tests;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{
     BatchBuilder, Compression, ProducerStamp, Record,
     operator::OPERATOR_TOPIC,
@@ -112,7 +113,7 @@ impl Heartbeat {
     }
 
     fn lock(&self) -> MutexGuard<'_, Operators> {
-        self.operators.lock().unwrap_or_else(PoisonError::into_inner)
+        self.operators.lock()
     }
 
     fn add(self: &Arc<Self>, member: Arc<Member>) {

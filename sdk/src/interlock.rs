@@ -5,10 +5,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::wire::{self, frame::Body};
 use bytes::Bytes;
 use tokio::{
@@ -204,7 +205,7 @@ impl Interlocks {
     ) -> Arc<Interlock> {
         let operator_id = operator_id.to_owned();
         let worker = worker.to_owned();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let watched = all.entry((operator_id.clone(), worker.clone())).or_default();
         watched.state.send_modify(|state| _ = state.rigs.entry(queue.topic.clone()).or_default());
         let interlock = Arc::new(Interlock { state: watched.state.clone(), topic: queue.topic.clone() });

@@ -9,12 +9,13 @@ use std::{
     fmt,
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{
     Feature,
     wire::{self, SilenceStep, frame::Body},
@@ -151,7 +152,7 @@ impl Silencer {
     }
 
     async fn report(&self, pulse: &OwnPulse) -> Result<(), Error> {
-        let report = || pulse.report.lock().unwrap_or_else(PoisonError::into_inner);
+        let report = || pulse.report.lock();
         let Some(request) = report().clone() else { return Ok(()) };
         self.call(Body::ReportPulse(request.into())).await.map(|_| *report() = None)
     }
@@ -307,7 +308,7 @@ impl Silencers {
     /// The silencer of the gateway that sends `work`.
     pub(crate) fn open(&self, router: &Arc<Router>, work: wire::Work) -> Arc<Silencer> {
         let wire::Work { topic, group, operator_id, worker, lease_ms, .. } = work;
-        let Watched { silencers, tasks } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Watched { silencers, tasks } = &mut *self.0.lock();
         let silencer = silencers.entry((topic.clone(), worker.clone())).or_insert_with(|| {
             let request = wire::SilenceRig { topic, group, operator_id, worker, lease_ms, ..Default::default() };
             let (state, running) = Default::default();
@@ -320,7 +321,7 @@ impl Silencers {
 
     /// See [`crate::Client::wait_for_pulses`].
     pub(crate) async fn wait_for_pulses(&self) {
-        let silencers = self.0.lock().unwrap_or_else(PoisonError::into_inner).silencers.clone();
+        let silencers = self.0.lock().silencers.clone();
         join_all(silencers.values().map(|silencer| silencer.wait_for_pulses())).await;
     }
 }

@@ -31,7 +31,7 @@ pub(crate) mod turns;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -228,7 +228,7 @@ impl Worker {
             let message = "labels need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`";
             return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));
         }
-        *self.shared.labels.lock().unwrap_or_else(PoisonError::into_inner) = labels;
+        *self.shared.labels.lock() = labels;
         self.shared.watches_cancelled.send_replace(());
         Ok(())
     }

@@ -1,13 +1,9 @@
 //! Broker connections and health checks. A hung broker still accepts connections, so without the checks every new
 //! session would wait for it.
 
-use std::{
-    fs,
-    path::PathBuf,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fs, path::PathBuf, time::Duration};
 
+use antidote::Mutex;
 use arqon_sdk::{Client, Credentials, Error, Options, SharedConnections};
 use futures_util::future::join_all;
 use tokio::{
@@ -62,7 +58,7 @@ impl Brokers {
 
     /// Removes unresponsive brokers, provided that at least one broker remains.
     fn skip_unresponsive(&self, options: &mut Options) {
-        let unresponsive = self.unresponsive.lock().unwrap_or_else(PoisonError::into_inner);
+        let unresponsive = self.unresponsive.lock();
         if options.servers.iter().any(|server| !unresponsive.contains(server)) {
             options.servers.retain(|server| !unresponsive.contains(server));
         }
@@ -81,7 +77,7 @@ impl Brokers {
             });
         let unresponsive: Vec<_> = join_all(handshakes).await.into_iter().flatten().collect();
         metrics.silent_brokers.set(unresponsive.len() as i64);
-        *self.unresponsive.lock().unwrap_or_else(PoisonError::into_inner) = unresponsive;
+        *self.unresponsive.lock() = unresponsive;
         sleep(CHECK_INTERVAL).await;
     }
 }

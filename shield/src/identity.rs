@@ -1,11 +1,8 @@
 //! Client token verification. Uses the configured keys and, if the Shield has its own token, settings from the nodes.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{Session, TokenError, TokenKey, Verifier, wire};
 use arqon_sdk::{Client, Credentials};
 use tokio::{
@@ -70,7 +67,7 @@ impl Identity {
         if let Err(reason) = &verified
             && let Some(issuer) = verifier.issuer_to_refresh(token, reason)
         {
-            self.unknown.lock().unwrap_or_else(PoisonError::into_inner).insert(issuer.to_owned());
+            self.unknown.lock().insert(issuer.to_owned());
             self.refresh_requested.notify_one();
         }
         verified
@@ -103,7 +100,7 @@ impl Identity {
     }
 
     async fn wait_for_unknown_key(&self) {
-        while self.unknown.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
+        while self.unknown.lock().is_empty() {
             self.refresh_requested.notified().await;
         }
     }
@@ -112,7 +109,7 @@ impl Identity {
         let mut known = 0;
         let mut is_reachable = true;
         loop {
-            let unknown_keys_of = std::mem::take(&mut *self.unknown.lock().unwrap_or_else(PoisonError::into_inner));
+            let unknown_keys_of = std::mem::take(&mut *self.unknown.lock());
             let watch =
                 wire::WatchIdentity { known, wait_ms: WAIT_MS, unknown_keys_of: unknown_keys_of.into_iter().collect() };
             let response = tokio::select! {

@@ -2,12 +2,9 @@
 //! verdicts. Without a token, or until the Shield learns of a policy, the Spine evaluates them. This module only
 //! offloads work: enforcement does not depend on it.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use antidote::{Mutex, RwLock};
 use arqon_overseer::Evaluator;
 use arqon_proto::{
     Batch, VerdictSums, closest, policy_fingerprint,
@@ -28,7 +25,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The policies known to this Shield.
-#[derive(Default)]
 pub(crate) struct Policies {
     evaluator: Arc<Evaluator>,
     by_tenant: RwLock<HashMap<String, Arc<TenantPolicies>>>,
@@ -40,6 +36,13 @@ pub(crate) struct Policies {
 struct TenantPolicies {
     policies: HashMap<String, Arc<PolicyState>>,
     bindings: Vec<PolicyBinding>,
+}
+
+impl Default for Policies {
+    fn default() -> Self {
+        let by_tenant = RwLock::new(HashMap::new());
+        Self { evaluator: Arc::default(), by_tenant, verdicts: Mutex::default(), reports: Notify::new() }
+    }
 }
 
 impl Policies {
@@ -84,12 +87,12 @@ impl Policies {
     }
 
     fn policy_for(&self, tenant: &str, topic: &str) -> Option<Arc<PolicyState>> {
-        let tenant_policies = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner).get(tenant)?.clone();
+        let tenant_policies = self.by_tenant.read().get(tenant)?.clone();
         tenant_policies.policies.get(&closest(&tenant_policies.bindings, topic)?.policy).cloned()
     }
 
     fn record_verdicts(&self, tenant: &str, verdicts: impl Iterator<Item = wire::Verdicts>) {
-        let mut waiting = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.verdicts.lock();
         let sums = waiting.entry(tenant.to_owned()).or_default();
         // The batch's offset is not known here, so verdicts are aggregated.
         verdicts.for_each(|verdict| sums.add(verdict));
@@ -105,7 +108,7 @@ impl Policies {
                 Err(error) => {
                     // The Spine evaluates policies in the meantime.
                     tracing::debug!(%error, "cannot fetch policy updates");
-                    self.by_tenant.write().unwrap_or_else(PoisonError::into_inner).clear();
+                    self.by_tenant.write().clear();
                     known = 0;
                     sleep(RETRY_DELAY).await;
                 }
@@ -144,7 +147,7 @@ impl Policies {
             tenant_policies.policies.insert(listed.name, policy);
         }
         let by_tenant = by_tenant.into_iter().map(|(tenant, policies)| (tenant, Arc::new(policies))).collect();
-        *self.by_tenant.write().unwrap_or_else(PoisonError::into_inner) = by_tenant;
+        *self.by_tenant.write() = by_tenant;
         let evaluator = self.evaluator.clone();
         tokio::spawn(async move {
             for policy in fetched {
@@ -155,7 +158,7 @@ impl Policies {
     }
 
     fn known(&self, listed: &PolicyState) -> Option<Arc<PolicyState>> {
-        let by_tenant = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner);
+        let by_tenant = self.by_tenant.read();
         let known = by_tenant.get(&listed.tenant)?.policies.get(&listed.name)?;
         (policy_fingerprint(known) == policy_fingerprint(listed)).then(|| known.clone())
     }
@@ -164,7 +167,7 @@ impl Policies {
         loop {
             self.reports.notified().await;
             sleep(REPORT_INTERVAL).await;
-            let waiting = std::mem::take(&mut *self.verdicts.lock().unwrap_or_else(PoisonError::into_inner));
+            let waiting = std::mem::take(&mut *self.verdicts.lock());
             for (tenant, sums) in waiting {
                 let report = wire::ReportVerdicts { tenant, verdicts: sums.into_verdicts().collect() };
                 if let Err(error) = client.request(Body::ReportVerdicts(report), Vec::new()).await {

@@ -1,12 +1,8 @@
 //! Message rate limits, per connection and per tenant.
 
-use std::{
-    collections::HashMap,
-    num::NonZeroU32,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, num::NonZeroU32, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use governor::{
     DefaultDirectRateLimiter, Quota, RateLimiter,
     clock::{Clock, DefaultClock},
@@ -45,7 +41,7 @@ impl Rates {
 
     /// Creates the limiters for a new session of `tenant`.
     pub(crate) fn session(&self, tenant: &str) -> SessionRate {
-        let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.tenants.lock();
         // Evict tenants that have no session and whose burst allowance has fully refilled.
         tenants.retain(|_, limiter| {
             Arc::strong_count(limiter) > 1 || limiter.check_n(self.tenant.burst_size()).is_ok_and(|all| all.is_err())

@@ -1,9 +1,8 @@
 //! Per-tenant connection limits.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
+
+use antidote::Mutex;
 
 pub(crate) struct Tenants {
     /// Maximum connections per tenant. `None` is unlimited.
@@ -22,13 +21,9 @@ impl Tenants {
         Arc::new(Self { count_max, counts: Mutex::default() })
     }
 
-    fn counts(&self) -> MutexGuard<'_, HashMap<String, usize>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Acquires a connection permit, or returns `None` if `tenant` is at its limit.
     pub(crate) fn enter(self: &Arc<Self>, tenant: &str) -> Option<ConnectionPermit> {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         let count = counts.get(tenant).copied().unwrap_or_default();
         if self.count_max.is_some_and(|count_max| count >= count_max) {
             return None;
@@ -40,7 +35,7 @@ impl Tenants {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut counts = self.tenants.counts();
+        let mut counts = self.tenants.counts.lock();
         if let Some(count) = counts.get_mut(&self.tenant) {
             *count -= 1;
             if *count == 0 {
@@ -62,7 +57,7 @@ mod tests {
         assert!(tenants.enter("a").is_none());
         assert!(tenants.enter("b").is_some());
         drop(first);
-        assert!(tenants.counts().is_empty(), "tenants without connections are removed");
+        assert!(tenants.counts.lock().is_empty(), "tenants without connections are removed");
         assert!(tenants.enter("a").is_some());
     }
 }

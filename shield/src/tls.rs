@@ -3,10 +3,10 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{TlsError, TlsIdentity, TlsValidity, tls_client, tls_server};
 use arqon_sdk::{Credentials, Options, warn_if_public};
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ impl Tls {
     pub(crate) fn load(&self) -> Result<Certificates, ConfigError> {
         self.check()?;
         self.key_file.as_deref().inspect(|file| warn_if_public(file));
-        Ok(Certificates { tls: self.clone(), loaded: self.read()?.into() })
+        Ok(Certificates { tls: self.clone(), loaded: Mutex::new(self.read()?) })
     }
 
     fn read(&self) -> Result<Loaded, ConfigError> {
@@ -137,10 +137,6 @@ impl Loaded {
 }
 
 impl Certificates {
-    fn lock(&self) -> MutexGuard<'_, Loaded> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether client connections use TLS.
     pub(crate) fn is_listening(&self) -> bool {
         self.tls.is_listening()
@@ -148,7 +144,7 @@ impl Certificates {
 
     /// Configures a broker client to trust the brokers' CA.
     pub(crate) fn trust(&self, options: Options, credentials: Credentials) -> (Options, Credentials) {
-        match (&self.lock().ca, &self.tls.ca_file) {
+        match (&self.loaded.lock().ca, &self.tls.ca_file) {
             (Some(ca), Some(file)) => (Options { ca: Some(ca.clone()), ..options }, credentials.ca_file(file)),
             _ => (options, credentials),
         }
@@ -156,7 +152,7 @@ impl Certificates {
 
     /// Fails if the certificate has expired or is not valid yet.
     pub(crate) fn check_validity(&self) -> Result<(), ConfigError> {
-        let refusal = self.lock().validity.and_then(|validity| validity.refusal(now_seconds()));
+        let refusal = self.loaded.lock().validity.and_then(|validity| validity.refusal(now_seconds()));
         match refusal.zip(self.tls.certificate_file.as_deref()) {
             Some((reason, file)) => Err(config_error("certificate", file, reason)),
             None => Ok(()),
@@ -169,7 +165,7 @@ impl Certificates {
     /// The reason the new contents were not applied.
     fn reload(&self) -> Result<(), ConfigError> {
         let next = self.tls.read()?;
-        let mut loaded = self.lock();
+        let mut loaded = self.loaded.lock();
         if (&next.identity, &next.ca) == (&loaded.identity, &loaded.ca) {
             return Ok(());
         }
@@ -198,7 +194,7 @@ impl Certificates {
             }
             problem = found;
             let (warning, ends) = {
-                let loaded = self.lock();
+                let loaded = self.loaded.lock();
                 (loaded.warning(), loaded.validity.map_or(0, |validity| validity.ends))
             };
             metrics.certificate_expiry.set(i64::try_from(ends).unwrap_or(i64::MAX));
@@ -215,7 +211,7 @@ impl Certificates {
 
     /// Performs the TLS handshake on an accepted connection, if TLS is enabled.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Box<dyn Stream>> {
-        let acceptor = self.lock().acceptor.clone();
+        let acceptor = self.loaded.lock().acceptor.clone();
         match acceptor {
             Some(acceptor) => Ok(Box::new(acceptor.accept(stream).await?)),
             None => Ok(Box::new(stream)),

@@ -21,9 +21,11 @@ mod steps;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use antidote::{Condvar, Mutex};
 
 use self::housekeeper::Tasks;
 use self::logs::OpenLogs;
@@ -72,10 +74,6 @@ pub(crate) struct Engine {
     steps: Option<Steps>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn rings() -> io::Result<Vec<Ring>> {
     if !arqon_proto::platform::is_linux() {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "it needs Linux"));
@@ -114,7 +112,7 @@ impl Engine {
             metrics,
             recent: Arc::new(recent),
             space,
-            logs: OpenLogs::default(),
+            logs: OpenLogs::new(),
             panicked_thread: OnceLock::new(),
             uring,
             run_queue: Mutex::new(run_queue),
@@ -187,7 +185,7 @@ impl Engine {
     pub fn stop(&self) {
         {
             // Under this lock, so that a background task is either already counted or never starts.
-            let _tasks = lock(&self.tasks);
+            let _tasks = self.tasks.lock();
             self.stopped.store(true, Ordering::SeqCst);
         }
         self.wake_all();
@@ -195,11 +193,11 @@ impl Engine {
 
     fn wake_all(&self) {
         // Take the locks so that a thread between its check and its wait does not miss the wakeup.
-        drop(lock(&self.run_queue));
+        drop(self.run_queue.lock());
         self.run_queue_ready.notify_all();
-        drop(lock(&self.tasks));
+        drop(self.tasks.lock());
         self.tasks_ready.notify_all();
-        drop(lock(&self.sleep_lock));
+        drop(self.sleep_lock.lock());
         self.sleep_interrupted.notify_all();
     }
 
@@ -207,11 +205,12 @@ impl Engine {
         self.stopped.load(Ordering::SeqCst)
     }
 
-    /// Sleeps for `pause`, or until the store stops.
+    /// Sleeps for at most `pause`, or until the store stops.
     pub fn sleep(&self, pause: Duration) {
-        let sleep_lock = lock(&self.sleep_lock);
-        let waited = self.sleep_interrupted.wait_timeout_while(sleep_lock, pause, |()| !self.stopped());
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        let sleep_lock = self.sleep_lock.lock();
+        if !self.stopped() {
+            drop(self.sleep_interrupted.wait_timeout(sleep_lock, pause));
+        }
     }
 
     fn may_exit(&self) -> bool {

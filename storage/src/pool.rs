@@ -10,10 +10,11 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use antidote::Mutex;
 use arqon_proto::{GroupId, ReplicaId};
 
 use crate::disk::{Disk, join};
@@ -66,10 +67,6 @@ impl FilePool {
         Self { files: Mutex::default(), metrics, size_max }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn note_size(&self, files: &Files) {
         self.metrics.pool_size.store(files.size, Ordering::Relaxed);
     }
@@ -81,7 +78,7 @@ impl FilePool {
 
     /// A path that is unique within this run.
     pub fn next_path(&self) -> String {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         files.next_number += 1;
         join(POOL_DIR, &format!("{}{SUFFIX}", files.next_number))
     }
@@ -89,7 +86,7 @@ impl FilePool {
     /// Adds a file that has been durably renamed into the pool. Returns the oldest files, for the caller to remove,
     /// if the pool is over its limit.
     pub fn put(&self, path: String, durable_end: u64, capacity: u64, owner: Owner) -> Vec<Spare> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         files.size += durable_end;
         files.spares.push_back(Spare { path, durable_end, capacity, owner, added_at: Instant::now() });
         let mut evicted = Vec::new();
@@ -105,7 +102,7 @@ impl FilePool {
 
     /// A file for a segment of `capacity` bytes of `owner`.
     pub fn take(&self, owner: &Owner, capacity: u64) -> Option<Spare> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let newest = files.spares.iter().rposition(|spare| spare.owner == *owner && spare.capacity == capacity)?;
         let spare = files.spares.remove(newest)?;
         files.size -= spare.durable_end;
@@ -125,7 +122,7 @@ impl FilePool {
 
     fn evict(&self, disk: &dyn Disk, is_evicted: impl Fn(&Spare) -> bool) -> bool {
         let evicted: Vec<Spare> = {
-            let mut files = self.lock();
+            let mut files = self.files.lock();
             let (evicted, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut files.spares).into_iter().partition(is_evicted);
             files.spares = kept.into();
             files.size = files.spares.iter().map(|spare| spare.durable_end).sum();

@@ -1,10 +1,11 @@
 //! A segment file, and sequential scans of its batches.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use antidote::{Condvar, Mutex, RwLock};
 use arqon_proto::planted;
 use arqon_proto::{BATCH_HEADER_SIZE, Batch, DecodeError, Header};
 use bytes::Bytes;
@@ -103,7 +104,7 @@ impl Segment {
             intact_index: AtomicU64::new(0),
             views: Views::default(),
             header,
-            file: RwLock::default(),
+            file: RwLock::new(None),
             tail: Mutex::default(),
             fill: Mutex::default(),
             filled: Condvar::new(),
@@ -125,26 +126,26 @@ impl Segment {
     }
 
     pub fn file(&self) -> io::Result<Arc<dyn File>> {
-        let file = self.file.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let file = self.file.read().clone();
         file.ok_or_else(|| io::Error::other(format!("{} was not created", self.path())))
     }
 
     fn set_file(&self, file: Arc<dyn File>) -> Option<Arc<dyn File>> {
-        self.file.write().unwrap_or_else(PoisonError::into_inner).replace(file)
+        self.file.write().replace(file)
     }
 
     /// Switches to `file`, a copy. Only the log's queued operations call this. Data already read from the
     /// old file stays valid.
     pub fn replace_file(&self, file: Arc<dyn File>) {
-        let mut fill = self.lock_fill();
+        let mut fill = self.fill.lock();
         let allowed = std::mem::replace(&mut fill.allowed, false);
         while fill.running {
-            fill = self.filled.wait(fill).unwrap_or_else(PoisonError::into_inner);
+            fill = self.filled.wait(fill);
         }
         // As with a newly opened segment, the state of its blocks is unknown.
         *fill = Fill { allowed, ..Fill::default() };
         drop(fill);
-        *self.lock_tail() = Tail::default();
+        *self.tail.lock() = Tail::default();
         self.views.replace_file(|| self.set_file(file));
         // The repair may have brought back entries that were purged meanwhile.
         self.erased_index.store(self.header.base_index.0, Ordering::Relaxed);
@@ -208,16 +209,16 @@ impl Segment {
     /// Starts accepting batches, in a file whose blocks up to `durable_end` are durable.
     fn begin(&self, file: Arc<dyn File>, blocks: [Arc<dyn BlockFile>; 2], durable_end: u64, step: u64) {
         let [blocks, fill_blocks] = blocks;
-        *self.lock_fill() =
+        *self.fill.lock() =
             Fill { allowed: true, blocks: Some(fill_blocks), durable_end, reusable: true, step, ..Fill::default() };
-        self.lock_tail().blocks = Some(blocks);
+        self.tail.lock().blocks = Some(blocks);
         assert!(self.set_file(file).is_none(), "a segment is created once");
     }
 
     /// Zeroes the rest of a full recycled file, which is smaller than a batch. Otherwise old data could pass from segment
     /// to segment, each too short-lived for the [`Eraser`](crate::Eraser).
     pub fn erase_stale_tail(&self) {
-        let Fill { reusable, reserved_end, .. } = *self.lock_fill();
+        let Fill { reusable, reserved_end, .. } = *self.fill.lock();
         let size = usize::try_from(self.stale_end.load(Ordering::Relaxed).saturating_sub(reserved_end)).unwrap_or(0);
         if !reusable || reserved_end < SEGMENT_DATA_AT || size == 0 {
             return;
@@ -231,7 +232,7 @@ impl Segment {
 
     /// Prevents recycling of the file, because it was truncated or the disk may be failing.
     pub fn forbid_reuse(&self) {
-        self.lock_fill().reusable = false;
+        self.fill.lock().reusable = false;
     }
 
     /// Consumes a purged segment. Returns its `durable_end` if the file can be recycled, which requires that no
@@ -239,9 +240,9 @@ impl Segment {
     pub fn into_reusable(this: Arc<Self>) -> Option<u64> {
         // Readers, zero-fill and index saves each hold a reference while they run.
         let Self { file, tail, fill, .. } = Arc::into_inner(this)?;
-        let users = file.into_inner().unwrap_or_else(PoisonError::into_inner).map(|file| file.users());
+        let users = file.into_inner().map(|file| file.users());
         drop(tail);
-        let Fill { reusable, durable_end, .. } = fill.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let Fill { reusable, durable_end, .. } = fill.into_inner();
         let is_unused = users.is_some_and(|users| users.strong_count() == 0);
         (reusable && is_unused).then_some(durable_end)
     }
@@ -254,30 +255,22 @@ impl Segment {
         Ok(())
     }
 
-    fn lock_fill(&self) -> MutexGuard<'_, Fill> {
-        self.fill.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The handle for writing batches. Only the log's queued operations may call this, because a later operation may
     /// remove the file and reuse its name.
     pub fn blocks(&self, disk: &dyn Disk) -> io::Result<Arc<dyn BlockFile>> {
-        let mut tail = self.lock_tail();
+        let mut tail = self.tail.lock();
         if let Some(blocks) = &tail.blocks {
             return Ok(Arc::clone(blocks));
         }
         let blocks = disk.open_blocks(&self.path())?;
         tail.blocks = Some(Arc::clone(&blocks));
-        self.lock_fill().blocks = Some(disk.open_blocks(&self.path())?);
+        self.fill.lock().blocks = Some(disk.open_blocks(&self.path())?);
         Ok(blocks)
     }
 
     /// The part of the current block before `at`, which the next write has to include.
     pub fn take_partial_block(&self, at: u64) -> io::Result<Vec<u8>> {
-        let mut tail = self.lock_tail();
+        let mut tail = self.tail.lock();
         if tail.end == at {
             return Ok(std::mem::take(&mut tail.partial_block));
         }
@@ -291,7 +284,7 @@ impl Segment {
 
     /// Saves the partial last block, which ends at byte `end`.
     pub fn put_partial_block(&self, end: u64, partial_block: Vec<u8>) {
-        let mut tail = self.lock_tail();
+        let mut tail = self.tail.lock();
         (tail.end, tail.partial_block) = (end, partial_block);
     }
 
@@ -308,10 +301,10 @@ impl Segment {
     /// overwriting them changes no file metadata.
     pub fn reserve(&self, end: u64) -> bool {
         let end = blocks::round_up(end);
-        let mut fill = self.lock_fill();
+        let mut fill = self.fill.lock();
         while fill.writing && end > fill.durable_end {
             fill.has_waiter = true;
-            fill = self.filled.wait(fill).unwrap_or_else(PoisonError::into_inner);
+            fill = self.filled.wait(fill);
         }
         fill.reserved_end = fill.reserved_end.max(end);
         end <= fill.durable_end
@@ -319,27 +312,27 @@ impl Segment {
 
     /// Records that the batches up to `end` were written and synced.
     pub fn synced_through(&self, end: u64) {
-        let mut fill = self.lock_fill();
+        let mut fill = self.fill.lock();
         fill.durable_end = fill.durable_end.max(blocks::round_up(end));
     }
 
     /// Enables zero-fill for a segment from an earlier run.
     pub fn allow_fill(&self) {
-        self.lock_fill().allowed = true;
+        self.fill.lock().allowed = true;
     }
 
     /// Stops accepting batches: the segment is full or was truncated.
     pub fn end_writes(&self) {
         {
-            let mut fill = self.lock_fill();
+            let mut fill = self.fill.lock();
             (fill.allowed, fill.blocks) = (false, None);
         }
-        *self.lock_tail() = Tail::default();
+        *self.tail.lock() = Tail::default();
     }
 
     /// Whether few zero bytes follow `end` and there is room for more.
     pub fn wants_fill(&self, end: u64, ahead_min: u64) -> bool {
-        let fill = self.lock_fill();
+        let fill = self.fill.lock();
         // The replicas of a log are at the same position. A random distance keeps them from filling at the same time.
         let ahead = fill.step.max(ahead_min) / 2 + self.header.incarnation % fill.step.max(1);
         fill.allowed && !fill.running && fill.durable_end < self.header.capacity && fill.durable_end < end + ahead
@@ -351,7 +344,7 @@ impl Segment {
     /// A write that extends a file blocks all other writes to it, so the zeroes are written `write_size` at a time.
     pub fn fill(&self, size_min: u64, write_size: u64) -> io::Result<u64> {
         let (blocks, from, to) = {
-            let mut fill = self.lock_fill();
+            let mut fill = self.fill.lock();
             let from = fill.durable_end.max(fill.reserved_end);
             let end = blocks::round_down(self.header.capacity);
             // For a segment from an earlier run, the end of the batches is unknown until the first write.
@@ -364,7 +357,7 @@ impl Segment {
             (blocks, from, blocks::round_up(from + fill.step).min(end))
         };
         let result = self.write_zeroes(blocks.as_ref(), from, to, blocks::round_up(write_size));
-        let mut fill = self.lock_fill();
+        let mut fill = self.fill.lock();
         fill.running = false;
         self.filled.notify_all();
         let end = result?;
@@ -377,7 +370,7 @@ impl Segment {
         let mut result = Ok(());
         while at < to && result.is_ok() {
             {
-                let mut fill = self.lock_fill();
+                let mut fill = self.fill.lock();
                 // A batch write that has reserved these blocks in the meantime will sync the file itself.
                 if std::mem::take(&mut fill.has_waiter) || fill.reserved_end > at {
                     break;
@@ -388,7 +381,7 @@ impl Segment {
                 at += zeroes.len() as u64;
                 blocks.write(zeroes, at - zeroes.len() as u64)
             });
-            self.lock_fill().writing = false;
+            self.fill.lock().writing = false;
             self.filled.notify_all();
         }
         result?;

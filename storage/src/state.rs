@@ -16,7 +16,7 @@ pub(crate) mod mark;
 pub(crate) mod queue;
 pub(crate) mod segments;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use arqon_proto::{Batch, GroupId, Header, ReplicaId, Term};
 use bytes::Bytes;
@@ -50,7 +50,7 @@ pub(crate) struct LogCore {
     pub engine: Arc<Engine>,
     state: Mutex<State>,
     /// Held by the one thread that runs an operation of this log.
-    pub io: Mutex<LogIo>,
+    pub io: antidote::Mutex<LogIo>,
 }
 
 /// State protected by the log's lock.
@@ -92,7 +92,7 @@ impl State {
 impl LogCore {
     pub fn new(group: GroupId, replica: ReplicaId, dir: String, engine: Arc<Engine>, state: State, io: LogIo) -> Self {
         let incarnation = io.incarnation();
-        Self { group, replica, incarnation, dir, engine, state: Mutex::new(state), io: Mutex::new(io) }
+        Self { group, replica, incarnation, dir, engine, state: Mutex::new(state), io: antidote::Mutex::new(io) }
     }
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
@@ -108,8 +108,8 @@ impl LogCore {
         }
     }
 
-    pub fn lock_io(&self) -> MutexGuard<'_, LogIo> {
-        self.io.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn lock_io(&self) -> antidote::MutexGuard<'_, LogIo> {
+        self.io.lock()
     }
 
     /// The owner whose recycled files this log may use.

@@ -4,9 +4,10 @@ use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use antidote::{Mutex, RwLock, RwLockReadGuard};
 use arqon_proto::planted;
 use arqon_proto::{DecodeError, GroupId, Offset, ReplicaId, chain_start};
 use bytes::Bytes;
@@ -63,7 +64,7 @@ impl Drop for StoreHandle {
 
 impl StoreHandle {
     fn join(&self) {
-        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
             // The last handle may be dropped by a callback, on one of these threads.
             if thread.thread().id() != std::thread::current().id() {
@@ -126,7 +127,7 @@ impl Store {
         pool::prepare(disk.as_ref()).map_err(failed(POOL_DIR))?;
         prepare_logs_dir(disk.as_ref()).map_err(failed(LOGS_DIR))?;
         let (engine, threads) = Engine::start(disk, options)?;
-        let handle = StoreHandle { engine, threads: Mutex::new(threads), is_closed: RwLock::default() };
+        let handle = StoreHandle { engine, threads: Mutex::new(threads), is_closed: RwLock::new(false) };
         Ok(Self { handle: Arc::new(handle) })
     }
 
@@ -370,7 +371,7 @@ impl Store {
     /// reject writes, and no log can be opened or deleted.
     pub async fn close(self) {
         // Wait for directory changes in progress, and reject new ones, before unlocking.
-        *self.handle.is_closed.write().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.handle.is_closed.write() = true;
         let open = self.handle.engine.logs.take_all();
         for core in &open {
             let (done, receiver) = oneshot::channel();
@@ -394,7 +395,7 @@ impl Store {
 
     /// Returns a guard to hold while modifying the directory on the caller's thread.
     fn begin_change(&self) -> io::Result<RwLockReadGuard<'_, bool>> {
-        let is_closed = self.handle.is_closed.read().unwrap_or_else(PoisonError::into_inner);
+        let is_closed = self.handle.is_closed.read();
         if *is_closed { Err(io::Error::other("the store was closed")) } else { Ok(is_closed) }
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use antidote::{Mutex, MutexGuard};
 use bytes::Bytes;
 
 use crate::disk::File;
@@ -41,7 +42,7 @@ impl Drop for View {
 
 impl Views {
     fn lock(&self) -> MutexGuard<'_, Held> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Like [`File::view`], but copies during an overwrite.

@@ -1,10 +1,8 @@
 //! The server certificate. Its files are compared for each connection, which costs less than the handshake.
 
-use std::{
-    fs,
-    sync::{Mutex, PoisonError},
-};
+use std::fs;
 
+use antidote::Mutex;
 use arqon_proto::{TlsIdentity, TlsValidity, tls_server};
 use tokio_rustls::{TlsAcceptor, rustls::pki_types::UnixTime};
 
@@ -38,12 +36,12 @@ impl Certificate {
     pub fn open(identity: Identity) -> Result<Self, FileError> {
         let pems = Pems::read(&identity)?;
         let state = State { acceptor: pems.acceptor(&identity)?, pems, problem: None };
-        Ok(Self { identity, state: state.into() })
+        Ok(Self { identity, state: Mutex::new(state) })
     }
 
     /// The acceptor for a new connection.
     pub fn acceptor(&self) -> TlsAcceptor {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let problem = state.reload(&self.identity).err();
         if let Some(FileError { problem, .. }) = problem.as_ref().filter(|_| problem != state.problem) {
             tracing::warn!(problem, "the HTTPS port keeps its previous certificate");

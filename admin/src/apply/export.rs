@@ -184,7 +184,6 @@ fn stem(name: &str) -> String {
     if stem == name.replace('*', "+") && !is_device {
         return stem;
     }
-    let hash: String =
-        digest(&SHA256, name.as_bytes()).as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(&digest(&SHA256, name.as_bytes()).as_ref()[..4]);
     format!("{}{stem}~{hash}", if is_device { "_" } else { "" })
 }

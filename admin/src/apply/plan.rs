@@ -307,7 +307,7 @@ impl Planner<'_> {
         let wanted = &self.files.objects;
         let current = &self.tenant.objects;
         let fields = |policy: &wire::PolicyState| {
-            let hash: String = policy.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hash = hex::encode(&policy.hash);
             write::policy(policy, format!("sha256:{hash}"))
         };
         for (name, policy) in &wanted.policies {

@@ -11,7 +11,7 @@ use ring::digest::{Context, SHA256};
 use tokio::task::block_in_place;
 
 use super::existing::sync_dir;
-use super::manifest::{Manifest, hex};
+use super::manifest::Manifest;
 use crate::Error;
 
 const DIR_NAME: &str = "artifacts";
@@ -31,7 +31,7 @@ pub(super) fn verify(dir: &Path, sha256: &str) -> Result<(), Error> {
             let size = piece.len();
             file.consume(size);
         }
-        let is_intact = hex(content.finish().as_ref()) == sha256;
+        let is_intact = hex::encode(content.finish().as_ref()) == sha256;
         if is_intact { Ok(()) } else { Err(io::Error::other("the artifact is damaged: its SHA-256 does not match")) }
     };
     block_in_place(read).map_err(|error| Error::failed(error).at(path.display()))

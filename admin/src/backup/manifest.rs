@@ -110,10 +110,6 @@ pub(super) fn partition_dir_name(partition: u32) -> String {
     format!("partition-{partition}")
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// A segment's file name within its partition's directory.
 pub(super) fn segment_name(first_offset: u64) -> String {
     format!("{first_offset:020}.seg")
@@ -221,7 +217,7 @@ impl Manifest {
     /// Records the topic's ID, if the cluster reports one, and its recovery counts. See [`Manifest::id_matches`].
     pub(super) fn record_topic_identity(&mut self, topic: &wire::TopicDescription) {
         if !topic.topic_id.is_empty() {
-            self.topic_id = hex(&topic.topic_id);
+            self.topic_id = hex::encode(&topic.topic_id);
             self.version = self.version.max(VERSION);
         }
         for (partition, now) in self.partitions.iter_mut().zip(&topic.partitions) {
@@ -236,7 +232,7 @@ impl Manifest {
 
     /// Whether `topic` can be the one that was backed up. It is not if both IDs are known and differ.
     pub(super) fn id_matches(&self, topic: &wire::TopicDescription) -> bool {
-        self.topic_id.is_empty() || topic.topic_id.is_empty() || self.topic_id == hex(&topic.topic_id)
+        self.topic_id.is_empty() || topic.topic_id.is_empty() || self.topic_id == hex::encode(&topic.topic_id)
     }
 
     /// Whether the topic name, tenant and cluster match. An unknown cluster name matches any.

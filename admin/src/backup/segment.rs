@@ -15,10 +15,6 @@ use crate::Error;
 const WRITE_BUFFER_SIZE: usize = 1 << 20;
 const READ_BUFFER_SIZE: usize = 1 << 20;
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Computes a segment's manifest entry while its batches are written or read.
 struct SegmentDigest {
     segment: Segment,
@@ -64,7 +60,7 @@ impl SegmentDigest {
     }
 
     fn finish(self) -> Segment {
-        Segment { sha256: hex(self.hash.finish().as_ref()), ..self.segment }
+        Segment { sha256: hex::encode(self.hash.finish().as_ref()), ..self.segment }
     }
 }
 

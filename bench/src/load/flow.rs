@@ -1,13 +1,11 @@
 //! A sustained load: paces its producer, tracks its consumer, and records each second after the warm-up.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
+use antidote::Mutex;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
@@ -148,14 +146,14 @@ impl Flow {
 
     fn record(&self, at: Duration, latency: Duration) {
         let Some(at) = at.checked_sub(self.schedule.warm_up) else { return };
-        let mut seconds = self.seconds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seconds = self.seconds.lock();
         if let Some(second) = seconds.get_mut(at.as_secs() as usize) {
             second.saturating_record((latency.as_micros() as u64).max(1));
         }
     }
 
     pub fn timeline(&self) -> Timeline {
-        let seconds = self.seconds.lock().unwrap_or_else(PoisonError::into_inner);
+        let seconds = self.seconds.lock();
         let mut all = histogram();
         for second in seconds.iter() {
             all.add(second).expect("the histograms have the same bounds");

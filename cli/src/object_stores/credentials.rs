@@ -3,10 +3,11 @@
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_spine::Archive as Settings;
 use object_store::{
     Certificate, ClientOptions, CredentialProvider, RetryConfig,
@@ -76,7 +77,7 @@ impl CredentialProvider for KeyFile {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if let Ok(current) = read(&self.path) {
             *last = current;
         }

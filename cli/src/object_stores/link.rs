@@ -1,11 +1,8 @@
 //! HTTP requests to an S3 service: timeouts on lack of progress, retries, pacing, and downloads that resume.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use bytes::Bytes;
 use futures_util::stream;
 use object_store::{
@@ -98,13 +95,9 @@ impl Link {
         Self { client, retries, state: Arc::default(), pacing: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether a deletion has shown that the bucket is versioned.
     pub(super) fn has_delete_markers(&self) -> bool {
-        self.lock().has_delete_markers
+        self.state.lock().has_delete_markers
     }
 
     /// Repeats a request until the service itself accepts or refuses it.
@@ -124,7 +117,7 @@ impl Link {
             let request = self.client.request(method.clone(), url).headers(headers.clone());
             let Err(Transient { reason, throttled }) = self.attempt(&method, request, &body, &mut received).await
             else {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 (state.has_responded, state.gap) = (true, state.gap * 3 / 4);
                 state.has_delete_markers |= header(&received.headers, "x-amz-delete-marker") == "true";
                 return Ok(received);
@@ -138,7 +131,7 @@ impl Link {
             }
             if self.retries == Retries::Persistent
                 && progressed_at.elapsed() >= RETRY_DELAY_MAX
-                && !std::mem::replace(&mut self.lock().has_warned, true)
+                && !std::mem::replace(&mut self.state.lock().has_warned, true)
             {
                 eprintln!("warning: object store: {reason}; retrying for up to {} s", limit.as_secs());
             }
@@ -149,7 +142,7 @@ impl Link {
 
     /// Returns for how long the request is worth retrying.
     fn note_failure(&self, is_throttled: bool) -> Duration {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if is_throttled {
             (state.has_responded, state.gap) = (true, (state.gap * 2).clamp(GAP_MIN, GAP_MAX));
         }
@@ -162,7 +155,7 @@ impl Link {
 
     async fn pace(&self) {
         let _first_in_queue = self.pacing.lock().await;
-        let gap = self.lock().gap;
+        let gap = self.state.lock().gap;
         if gap >= GAP_MIN {
             sleep(gap).await;
         }
@@ -214,7 +207,7 @@ impl Link {
         let progress = Arc::new(Notify::new());
         let started_at = Instant::now();
         let is_large = body.len() >= QUEUED_SIZE_MIN;
-        let limit = if is_large { self.lock().upload_stall_timeout.max(STALL_TIMEOUT) } else { STALL_TIMEOUT };
+        let limit = if is_large { self.state.lock().upload_stall_timeout.max(STALL_TIMEOUT) } else { STALL_TIMEOUT };
         if !body.is_empty() {
             let progress = progress.clone();
             request = request.body(reqwest::Body::wrap_stream(stream::iter(std::iter::from_fn(move || {
@@ -228,9 +221,9 @@ impl Link {
             () = async { while timeout(limit, progress.notified()).await.is_ok() {} } => None,
         };
         if is_large && response.is_none() {
-            self.lock().upload_stall_timeout = (limit * 2).min(UPLOAD_STALL_TIMEOUT_MAX);
+            self.state.lock().upload_stall_timeout = (limit * 2).min(UPLOAD_STALL_TIMEOUT_MAX);
         } else if is_large && started_at.elapsed() < limit / 16 {
-            self.lock().upload_stall_timeout = limit / 2;
+            self.state.lock().upload_stall_timeout = limit / 2;
         }
         response.ok_or_else(|| Transient::stalled(limit))
     }

@@ -1,10 +1,8 @@
 //! Adapts the number of concurrent transfers to the link, so that on a slow one some finish early instead of all late.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use antidote::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
 const COUNT_MIN: usize = 2;
@@ -33,7 +31,7 @@ impl Window {
         let started_at = Instant::now();
         let result = transfer.await;
         let duration = if result.is_ok() { started_at.elapsed() } else { Duration::MAX };
-        let mut count = self.count.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut count = self.count.lock();
         if duration > SLOW && *count > COUNT_MIN {
             *count -= 1;
             permit.forget();

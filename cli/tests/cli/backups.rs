@@ -323,7 +323,7 @@ fn convert_to_legacy(backup: &Backup, old: &Backup, version: u32) {
         let of = |segment: Option<&Value>, name: &str| segment.map_or(0, |segment| segment[name].as_u64().unwrap());
         let first = of(segments.first(), "first_offset");
         let end = of(segments.last(), "end_offset");
-        let sha256: String = digest(&SHA256, &bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let sha256 = hex::encode(digest(&SHA256, &bytes));
         let file = format!("partition-{number}.batches");
         fs::write(old.0.join(&file), &bytes).unwrap();
         *partition = json!({

@@ -39,10 +39,6 @@ struct Span {
     error: Option<Vec<u8>>,
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Answers each request with `status`, and passes on its head and body.
 fn collector(status: &'static str) -> (String, mpsc::Receiver<(String, Vec<u8>)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -107,10 +103,10 @@ fn a_job_with_a_retry_continues_the_trace_of_its_publisher() {
         let encoded = parent(&parent(&parent(&body).first[0]).second[0]).second;
         spans.extend(encoded.iter().map(|span| Span::decode(&span[..]).unwrap()));
     }
-    assert!(spans.iter().all(|span| hex(&span.trace) == TRACEPARENT[3..35]), "{spans:?}");
+    assert!(spans.iter().all(|span| hex::encode(&span.trace) == TRACEPARENT[3..35]), "{spans:?}");
     let line = |span: &Span| {
         let parent = spans.iter().find(|parent| parent.id == span.parent);
-        let parent = parent.map_or_else(|| hex(&span.parent), |parent| parent.name.clone());
+        let parent = parent.map_or_else(|| hex::encode(&span.parent), |parent| parent.name.clone());
         format!("{parent} > {}{}", span.name, if span.error.is_some() { " failed" } else { "" })
     };
     assert_eq!(
@@ -124,7 +120,10 @@ fn a_job_with_a_retry_continues_the_trace_of_its_publisher() {
         ]
     );
     let results = run("consume a.results --from earliest --limit 3");
-    assert!(results.contains(&format!("context 00-{}-{}-01", &TRACEPARENT[3..35], hex(&spans[4].id))), "{results}");
+    assert!(
+        results.contains(&format!("context 00-{}-{}-01", &TRACEPARENT[3..35], hex::encode(&spans[4].id))),
+        "{results}"
+    );
 }
 
 #[test]

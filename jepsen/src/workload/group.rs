@@ -6,12 +6,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::wire::{self, frame::Body};
 use arqon_queue_checks::ProgressDeadline;
 use arqon_sdk::Client;
@@ -73,12 +74,12 @@ struct GroupState {
 
 impl GroupState {
     fn committed(&self, partition: u32, offset: u64) {
-        let mut known = self.committed[partition as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.committed[partition as usize].lock();
         *known = offset.max(*known);
     }
 
     fn offsets(&self) -> impl Iterator<Item = u64> {
-        self.committed.iter().map(|known| *known.lock().unwrap_or_else(PoisonError::into_inner))
+        self.committed.iter().map(|known| *known.lock())
     }
 
     fn has_committed(&self, ends: &[u64]) -> bool {

@@ -8,12 +8,13 @@
 use std::{
     collections::HashSet,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{Batch, BatchBuilder, Compression, DecodeError, RecordParts};
 use arqon_queue_checks::ProgressDeadline;
 use arqon_sdk::{Client, Error, frame::Body, wire};
@@ -93,14 +94,14 @@ struct WorkerState {
 
 impl WorkerState {
     fn settle(&self, partition: u32, value: u64) {
-        let mut settled = self.settled[partition as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut settled = self.settled[partition as usize].lock();
         if settled.insert(value) {
             self.shared.settled_counts[partition as usize].fetch_add(1, Ordering::Relaxed);
         }
     }
 
     fn settled_count(&self, partition: usize) -> u64 {
-        self.settled[partition].lock().unwrap_or_else(PoisonError::into_inner).len() as u64
+        self.settled[partition].lock().len() as u64
     }
 }
 

@@ -11,12 +11,13 @@ use std::{
     fmt,
     num::NonZeroU16,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, TryLockError,
+        Arc,
         mpsc::{self, Receiver, RecvTimeoutError, Sender},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use cpal::{
     BufferSize, ErrorKind, FromSample, Host, HostId, SampleFormat, SizedSample, Stream, StreamConfig,
     SupportedBufferSize, SupportedStreamConfig,
@@ -41,10 +42,6 @@ const FORMATS: [SampleFormat; 3] = [SampleFormat::F32, SampleFormat::I32, Sample
 const DUMMY_SINK: &str = "auto_null";
 
 type ShouldStop = Box<dyn Fn() -> bool + Send + Sync>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// An output and an input, by name. An empty name selects the default.
 pub(crate) struct Card {
@@ -71,14 +68,14 @@ impl Card {
     /// PulseAudio, or else ALSA. An outage of PulseAudio does not switch to ALSA, whose default may be another device.
     fn host(&self, is_input: bool) -> Result<Arc<Host>, String> {
         let slot = &self.hosts[usize::from(is_input)];
-        let kept = lock(slot).clone().filter(|host| host.id() == HostId::PulseAudio);
+        let kept = slot.lock().clone().filter(|host| host.id() == HostId::PulseAudio);
         let host = Arc::new(match kept {
             Some(host) if host.devices().is_ok() => return Ok(host),
             Some(_) => cpal::host_from_id(HostId::PulseAudio)
                 .map_err(|error| format!("cannot reconnect to PulseAudio: {error}"))?,
             None => cpal::default_host(),
         });
-        *lock(slot) = Some(host.clone());
+        *slot.lock() = Some(host.clone());
         Ok(host)
     }
 
@@ -99,8 +96,8 @@ impl Card {
     /// in the server and the card. That has left when silence, written after it, has been played.
     pub(crate) fn silence(self: &Arc<Self>, wiring: &Wiring, will_play: bool) -> Result<(), DeviceError> {
         // An exchange that is in progress sees the interruption itself.
-        let is_exchanging = matches!(self.is_drained.try_lock(), Err(TryLockError::WouldBlock));
-        if is_exchanging && *lock(&self.is_drained) {
+        let is_exchanging = self.is_drained.try_lock().is_err();
+        if is_exchanging && *self.is_drained.lock() {
             return Ok(());
         }
         let rate = *Sound::RATES.start();
@@ -130,7 +127,7 @@ impl Card {
     ) -> Result<Vec<Recording>, DeviceError> {
         let session = Arc::new(session);
         let wiring = &session.wiring;
-        let mut is_drained = lock(&self.is_drained);
+        let mut is_drained = self.is_drained.lock();
         let will_play = play.is_some();
         let length = if will_play { length + wiring.latency() } else { length };
         let (close, closing) = mpsc::channel::<()>();

@@ -1,9 +1,8 @@
 //! A least-recently-used cache with a size limit.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
+
+use antidote::Mutex;
 
 /// Bounds the linear search.
 const ENTRY_COUNT_MAX: usize = 256;
@@ -20,7 +19,7 @@ impl<T: Clone> Cache<T> {
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<T> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         let index = entries.iter().position(|entry| entry.0 == key)?;
         let entry = entries.remove(index)?;
         let value = entry.2.clone();
@@ -32,7 +31,7 @@ impl<T: Clone> Cache<T> {
         if size > self.size_max {
             return;
         }
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         entries.retain(|entry| entry.0 != key);
         entries.push_front((key, size, value));
         while entries.len() > ENTRY_COUNT_MAX || entries.iter().map(|entry| entry.1).sum::<u64>() > self.size_max {

@@ -129,7 +129,7 @@ pub(crate) fn encode(grid: &Grid) -> Vec<u8> {
 pub(crate) fn sha256(grid: &Grid) -> String {
     let mut context = Context::new(&SHA256);
     write(grid, |bytes| context.update(bytes));
-    context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(context.finish())
 }
 
 /// A structured array with the fields `index` and `value`.

@@ -3,12 +3,13 @@
 use std::{
     fmt::Write as _,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_sdk::Approval;
 use prometheus_client::{
     encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder, text::encode},
@@ -155,11 +156,11 @@ impl Metrics {
 
     /// Why the operator gets no live jobs although it asks for them.
     pub(crate) fn not_approved(&self) -> Option<String> {
-        self.inner.approval.lock().unwrap_or_else(PoisonError::into_inner).refusal()
+        self.inner.approval.lock().refusal()
     }
 
     pub(crate) fn set_approval(&self, approval: Approval) {
-        *self.inner.approval.lock().unwrap_or_else(PoisonError::into_inner) = approval;
+        *self.inner.approval.lock() = approval;
     }
 
     /// Resolves when the operator takes jobs, that is, when [`Metrics::not_ready`] is `None`.

@@ -188,9 +188,11 @@ mod tests {
             "prefixed": {"name": "b"}, "parts": {"k": {"name": "c"}}, "level": "HIGH", "list": [{"name": "d"}],
         });
         let bytes = DynamicMessage::deserialize(sample.clone(), &json).unwrap().encode_to_vec();
-        let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         // The encoding of the same JSON by Python's protobuf package.
-        assert_eq!(hex.concat(), "080020002a020102300130023b0a01613c42030a01624a080a016b12030a016350025b0a01645c");
+        assert_eq!(
+            hex::encode(&bytes),
+            "080020002a020102300130023b0a01613c42030a01624a080a016b12030a016350025b0a01645c"
+        );
         let options = SerializeOptions::new().skip_default_fields(false);
         let decoded = DynamicMessage::decode(sample, &*bytes).unwrap();
         assert_eq!(decoded.serialize_with_options(serde_json::value::Serializer, &options).unwrap(), json);

@@ -1,12 +1,8 @@
 //! The client for a gRPC worker: one call per job, plus health checks and reflection.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::wire::{RunRequest, RunResponse};
 use arqon_sdk::{Event, NewEvent, Outcome, Replay};
 use bytes::Bytes;
@@ -110,14 +106,10 @@ fn is_older(at: Option<Instant>, age: Duration) -> bool {
 }
 
 impl GrpcWorker {
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Fetches the method's descriptor if the cached one is older than `age`.
     async fn describe(&self, age: Duration) -> Result<(), ReflectionFailure> {
         {
-            let mut cache = self.cache();
+            let mut cache = self.cache.lock();
             if !matches!(self.source, Source::Reflection) || !is_older(cache.described_at, age) {
                 return Ok(());
             }
@@ -127,7 +119,7 @@ impl GrpcWorker {
         let headers = self.headers.fixed().map_err(|error| ReflectionFailure::Unreachable(error.to_string()))?;
         let pool = reflect(&self.service, &headers, &DescriptorPool::new(), &self.name.service).await?;
         let method = Method::find(&pool, &self.name, self.payload).map_err(ReflectionFailure::Invalid)?;
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         (cache.method, cache.described_at) = (Some(Arc::new(method)), Some(Instant::now()));
         Ok(())
     }
@@ -139,7 +131,7 @@ impl GrpcWorker {
     /// As `describe`, but succeeds if jobs can be sent without a new description.
     async fn refresh(&self, age: Duration) -> Result<(), ReflectionFailure> {
         let described = self.describe(age).await;
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         if matches!(described, Err(ReflectionFailure::Denied(_)))
             && self.payload == GrpcPayload::Protobuf
             && !cache.is_raw
@@ -188,7 +180,7 @@ impl GrpcWorker {
         }
         let mut extended = Method::find(&pool, &self.name, self.payload).ok()?;
         extended.missing_types = missing;
-        Some(self.cache().method.insert(Arc::new(extended)).clone())
+        Some(self.cache.lock().method.insert(Arc::new(extended)).clone())
     }
 
     async fn decode(&self, job: &Event, mut method: Arc<Method>, response: Bytes) -> Result<NewEvent, JobError> {
@@ -299,7 +291,7 @@ impl Worker for GrpcWorker {
         if name == self.name && keys.silence_body.is_none() {
             return invalid(KEY, "is the same as method, so it would run a job; change it or set silence_body");
         }
-        let from_file = self.cache().method.clone().filter(|_| matches!(self.source, Source::File));
+        let from_file = self.cache.lock().method.clone().filter(|_| matches!(self.source, Source::File));
         let hook = SilenceCall::new(name, keys.silence_body.clone(), from_file.map(|method| method.pool().clone()));
         self.hook.insert(hook).check(&self.service, &self.headers.fixed()?).await
     }
@@ -350,7 +342,7 @@ impl Worker for GrpcWorker {
 
     async fn check_health(&self) -> Result<(), String> {
         let is_due = {
-            let mut cache = self.cache();
+            let mut cache = self.cache.lock();
             let is_due = is_older(cache.health_at, HEALTH_INTERVAL);
             if is_due {
                 cache.health_at = Some(Instant::now());
@@ -383,9 +375,9 @@ impl Worker for GrpcWorker {
                 };
                 return Ok(GrpcRequest { headers, message: request.encode_to_vec().into(), codec: Codec::BuiltIn });
             }
-            Source::File | Source::Reflection => self.cache().method.clone(),
+            Source::File | Source::Reflection => self.cache.lock().method.clone(),
         };
-        if known.is_none() && self.cache().is_raw {
+        if known.is_none() && self.cache.lock().is_raw {
             return Ok(GrpcRequest { headers, message: job.payload.clone(), codec: Codec::Raw });
         }
         let unknown = || {
@@ -398,7 +390,7 @@ impl Worker for GrpcWorker {
             && matches!(self.source, Source::Reflection)
             && self.describe(MISMATCH_AGE_MAX).await.is_ok()
         {
-            method = self.cache().method.clone().ok_or_else(unknown)?;
+            method = self.cache.lock().method.clone().ok_or_else(unknown)?;
             message = method.encode(job);
         }
         if message.is_err()

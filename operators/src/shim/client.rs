@@ -4,10 +4,10 @@ use std::{
     error::Error as _,
     fs,
     path::PathBuf,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
+use antidote::Mutex;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, redirect};
 
 use super::{config::ShimConfig, operator::CallError};
@@ -88,7 +88,7 @@ impl ReloadingClient {
 
     /// Returns the client for the latest valid files. During rotation the files may briefly be missing or mismatched.
     pub(crate) fn get(&self) -> Client {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         if loaded.checked_at.elapsed() >= RELOAD_INTERVAL {
             loaded.checked_at = Instant::now();
             if let Some(files) = TlsFiles::read(&self.config).ok().filter(|files| *files != loaded.files) {

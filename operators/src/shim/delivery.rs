@@ -2,10 +2,11 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
+use antidote::Mutex;
 use arqon_sdk::PulseSignal;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -37,28 +38,24 @@ impl Delivery {
         Self { stage: Arc::default(), signal }
     }
 
-    fn stage(&self) -> MutexGuard<'_, Option<Stage>> {
-        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Withholds the request unless it is already being sent, and returns its stage.
     pub(super) fn withhold(&self) -> Stage {
-        *self.stage().get_or_insert(Stage::NotSent)
+        *self.stage.lock().get_or_insert(Stage::NotSent)
     }
 
     /// Records a response that shows that the service no longer works on the request.
     pub(crate) fn set_answered(&self) {
-        *self.stage() = Some(Stage::Answered);
+        *self.stage.lock() = Some(Stage::Answered);
     }
 
     /// Records that authentication has failed, so the request never reached its handler.
     pub(crate) fn set_unauthenticated(&self) {
-        *self.stage() = Some(Stage::NotSent);
+        *self.stage.lock() = Some(Stage::NotSent);
     }
 
     fn start_sending(&self) -> Result<(), String> {
         let next = if self.signal.interruption().is_some() { Stage::NotSent } else { Stage::Sent };
-        match *self.stage().get_or_insert(next) {
+        match *self.stage.lock().get_or_insert(next) {
             Stage::NotSent => Err("the pulse was interrupted while connecting".to_owned()),
             Stage::Sent | Stage::Answered => Ok(()),
         }
@@ -78,7 +75,7 @@ pub(crate) async fn send(
     }
     let body = Body::wrap(GatedBody { bytes: body, delivery: delivery.clone() });
     let response = request.body(body).send().await.map_err(|error| failed_send(&error));
-    *delivery.stage() = Some(match response.as_ref().map(|response| response.status().as_u16()) {
+    *delivery.stage.lock() = Some(match response.as_ref().map(|response| response.status().as_u16()) {
         // Proxies use these two for timeouts.
         Ok(408 | 499) => Stage::Sent,
         // The request "has not been applied" (RFC 9110, 15.5.2).

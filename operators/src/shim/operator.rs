@@ -12,13 +12,11 @@
 //! On an exclusive queue, `rig` overrides this for a request that may have been sent.
 
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_sdk::{Event, Job, NewEvent, Replay, Replays};
 use tokio::time::{Instant, sleep};
 
@@ -228,7 +226,7 @@ impl<W: Worker> ShimOperator<W> {
         let request = self.worker.request(job, attempt, replay).await?;
         let postponed = |delay| AttemptError::postponed(delay, "the shim is backing off after worker failures");
         let in_flight = self.outages.admit(job.id, Instant::now()).map_err(postponed)?;
-        let admitted = self.rejections().admit(job.id, Instant::now());
+        let admitted = self.rejections.lock().admit(job.id, Instant::now());
         let sent =
             admitted.map_err(|delay| AttemptError::postponed(delay, "the worker rejects the shim's credential"))?;
         Ok((request, Admission { in_flight, sent }))
@@ -299,19 +297,15 @@ impl<W: Worker> ShimOperator<W> {
         }
     }
 
-    fn rejections(&self) -> MutexGuard<'_, Rejections> {
-        self.rejections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn accepted(&self, request: Request, is_success: bool) {
-        let mut rejections = self.rejections();
+        let mut rejections = self.rejections.lock();
         rejections.accepted(request, is_success);
         self.report_credential(None);
     }
 
     fn rejected(&self, job: &Event, request: Request, reason: String) -> AttemptError {
         self.metrics.count_credential_rejection();
-        let mut rejections = self.rejections();
+        let mut rejections = self.rejections.lock();
         let decision = rejections.rejected(request, Instant::now());
         self.report_credential(rejections.is_outage().then_some(&reason));
         match decision {
@@ -329,7 +323,7 @@ impl<W: Worker> ShimOperator<W> {
     /// Updates readiness, metrics and the log. `rejection` is why the credential is bad, or `None` if it is good.
     fn report_credential(&self, rejection: Option<&str>) {
         self.metrics.set_credential_rejected(rejection.is_some());
-        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned_at = self.warned_at.lock();
         match rejection {
             Some(reason) if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
                 *warned_at = Some(Instant::now());
@@ -349,7 +343,7 @@ impl<W: Worker> ShimOperator<W> {
     /// How long no jobs should be leased.
     fn pause(&self) -> Option<Duration> {
         let now = Instant::now();
-        self.outages.backoff(now).max(self.rejections().pause(now))
+        self.outages.backoff(now).max(self.rejections.lock().pause(now))
     }
 
     fn mark_worker_down(&self, reason: &str) {
@@ -393,7 +387,7 @@ impl<W: Worker> Operator for ShimOperator<W> {
                 Ok(()) => {
                     self.down.store(false, Ordering::Relaxed);
                     tracing::info!("the worker is reachable");
-                    if !self.rejections().is_outage() {
+                    if !self.rejections.lock().is_outage() {
                         self.report_credential(None);
                     }
                 }

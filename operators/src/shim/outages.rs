@@ -8,12 +8,9 @@
 //! A crash fails every job running on the worker. So a job's first few crashes do not count as attempts, jobs are
 //! redelivered at different times, and suspected jobs are sent one at a time.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_sdk::Job;
 use tokio::time::Instant;
 
@@ -125,7 +122,7 @@ pub(crate) enum RetryDecision {
 
 impl OutageTracker {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The remaining backoff, during which no jobs should be leased.

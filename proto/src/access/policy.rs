@@ -20,18 +20,12 @@ const ENGINE_RETRY_MS: u32 = 500;
 /// A fingerprint of a policy and everything its verdicts depend on.
 #[must_use]
 pub fn policy_fingerprint(policy: &PolicyState) -> String {
-    use std::fmt::Write as _;
-    let mut mark = String::with_capacity(80 + policy.entrypoint.len());
-    for byte in &policy.hash {
-        // Writing to a string cannot fail.
-        let _ = write!(mark, "{byte:02x}");
-    }
+    let hash = hex::encode(&policy.hash);
     let input = match policy.input() {
         PolicyInput::Event => "event",
         PolicyInput::Payload => "payload",
     };
-    let _ = write!(mark, " {input} {}", policy.entrypoint);
-    mark
+    format!("{hash} {input} {}", policy.entrypoint)
 }
 
 /// Whether `pattern` matches a topic name. A trailing `*` makes it a prefix match.

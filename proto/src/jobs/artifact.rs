@@ -56,7 +56,7 @@ impl ArtifactName {
 /// A digest in hexadecimal.
 #[must_use]
 pub fn digest_text(digest: &[u8; 32]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest)
 }
 
 impl fmt::Display for ArtifactName {
@@ -85,20 +85,10 @@ impl FromStr for ArtifactName {
         let (Some(offset), Some(time_ms)) = (number(offset), number(time_ms)) else {
             return Err(BadArtifactName("has an invalid offset or time"));
         };
-        let digest = digest_of(digest).ok_or(BadArtifactName("does not end in a SHA-256 of 64 hexadecimal digits"))?;
+        let digest = hex::FromHex::from_hex(digest)
+            .map_err(|_| BadArtifactName("does not end in a SHA-256 of 64 hexadecimal digits"))?;
         Ok(Self { topic: topic.to_owned(), partition, offset, time_ms, digest })
     }
-}
-
-fn digest_of(text: &str) -> Option<[u8; 32]> {
-    let mut digest = [0; 32];
-    if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, at) in digest.iter_mut().zip((0..).step_by(2)) {
-        *byte = u8::from_str_radix(&text[at..at + 2], 16).ok()?;
-    }
-    Some(digest)
 }
 
 /// Parses the artifact names in a record's headers.

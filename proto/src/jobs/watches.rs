@@ -4,10 +4,10 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
 };
 
+use antidote::{Mutex, MutexGuard};
 use futures_util::{
     FutureExt, StreamExt,
     future::{AbortHandle, BoxFuture, abortable},
@@ -41,7 +41,7 @@ pub struct WatchTicket(Option<u64>);
 
 impl Watches {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Makes a request's changes. Call it in the order of the requests. `start` gets each new watch's request and

@@ -4,11 +4,12 @@ use std::{
     collections::HashMap,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::AtomicU64, atomic::Ordering::Relaxed},
     task::{Context, Poll},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{limits, wire::PeerFrame, wire::peer_frame::Body as Message};
 use bytes::Bytes;
 use tokio::{
@@ -240,8 +241,8 @@ impl Redial<'_> {
 struct Waiting(Mutex<HashMap<u64, oneshot::Sender<Response>>>);
 
 impl Waiting {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<u64, oneshot::Sender<Response>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> antidote::MutexGuard<'_, HashMap<u64, oneshot::Sender<Response>>> {
+        self.0.lock()
     }
 
     fn insert(&self, id: u64, reply: oneshot::Sender<Response>) {

@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, LazyLock, PoisonError, RwLock, Weak, atomic::AtomicU64},
+    sync::{Arc, LazyLock, Weak, atomic::AtomicU64},
 };
 
+use antidote::RwLock;
 use arqon_proto::{NodeId, limits};
 use tokio::sync::watch;
 
@@ -32,7 +33,7 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub(crate) fn set_linked(&self, nodes: Vec<u64>) {
-        *self.linked.write().unwrap_or_else(PoisonError::into_inner) = nodes;
+        *self.linked.write() = nodes;
     }
 
     fn is_direct(&self) -> bool {
@@ -40,7 +41,7 @@ impl Peer {
     }
 
     fn can_relay_to(&self, node: NodeId) -> bool {
-        self.is_direct() && self.linked.read().unwrap_or_else(PoisonError::into_inner).contains(&node.0)
+        self.is_direct() && self.linked.read().contains(&node.0)
     }
 }
 
@@ -67,8 +68,8 @@ impl PeerTable {
             node,
             secret,
             tls,
-            peers: RwLock::default(),
-            diallers: RwLock::default(),
+            peers: RwLock::new(Default::default()),
+            diallers: RwLock::new(Default::default()),
             supervisor,
             this: this.clone(),
         })
@@ -76,10 +77,10 @@ impl PeerTable {
 
     /// The connections to a node, created on first use.
     pub(crate) fn get(&self, node: NodeId) -> Arc<Peer> {
-        if let Some(entry) = self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node) {
+        if let Some(entry) = self.peers.read().get(&node) {
             return entry.peer.clone();
         }
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.write();
         peers.entry(node).or_insert_with(|| self.connect(node)).peer.clone()
     }
 
@@ -109,7 +110,7 @@ impl PeerTable {
             probe: target(true),
             acknowledged_ms: AtomicU64::new(0),
             route: route.subscribe(),
-            linked: RwLock::default(),
+            linked: RwLock::new(Default::default()),
         };
         PeerEntry { address, peer: Arc::new(peer) }
     }
@@ -118,7 +119,7 @@ impl PeerTable {
     pub(crate) fn set_addresses(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
         for (node, address) in peers.into_iter().filter(|(node, _)| *node != self.node) {
             self.get(node);
-            let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+            let peers = self.peers.read();
             if let Some(entry) = peers.get(&node) {
                 entry.address.send_if_modified(|old| {
                     let changed = *old != address;
@@ -131,54 +132,54 @@ impl PeerTable {
 
     /// Whether the control connection to `node` is up. Always true for this node.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         node == self.node || peers.get(&node).is_some_and(|entry| entry.peer.control.is_connected())
     }
 
     /// The nodes that are connected without a relay.
     pub(crate) fn linked(&self) -> Vec<u64> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         peers.iter().filter(|(_, entry)| entry.peer.is_direct()).map(|(node, _)| node.0).collect()
     }
 
     /// The connections to `node` and its address, if it is connected without a relay.
     pub(crate) fn direct(&self, node: NodeId) -> Option<(Arc<Peer>, String)> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         let entry = peers.get(&node).filter(|entry| entry.peer.is_direct())?;
         Some((entry.peer.clone(), entry.address.borrow().clone()))
     }
 
     pub(crate) fn relays_to(&self, target: NodeId) -> Vec<Relay> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         let relays = peers.iter().filter(|(_, entry)| entry.peer.can_relay_to(target));
         relays.map(|(node, entry)| Relay { node: *node, address: entry.address.borrow().clone() }).collect()
     }
 
     /// The nodes that are connected through a relay, each with that relay.
     pub(crate) fn relayed(&self) -> Vec<(NodeId, NodeId)> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         let connected = peers.iter().filter(|(_, entry)| entry.peer.control.is_connected());
         connected.filter_map(|(node, entry)| Some((*node, entry.peer.route.borrow().as_ref()?.node))).collect()
     }
 
     /// The nodes whose process has exited, and when that was last seen.
     pub(crate) fn exited(&self, clock: Clock) -> BTreeMap<NodeId, u64> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         let refused = peers.iter().filter_map(|(node, entry)| Some((*node, entry.peer.control.refused_at()?)));
         refused.map(|(node, at)| (node, clock.to_ms(at.into_std()))).collect()
     }
 
     /// The other nodes.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.peers.read().keys().copied().collect()
     }
 
     /// Records that a node authenticated with the cluster secret on an incoming connection.
     pub(crate) fn record_dialler(&self, from: NodeId) {
-        if let Some(entry) = self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&from) {
+        if let Some(entry) = self.peers.read().get(&from) {
             entry.peer.control.forget_refusal();
         }
-        let mut diallers = self.diallers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut diallers = self.diallers.write();
         if diallers.contains(&from) {
             return;
         }
@@ -191,11 +192,11 @@ impl PeerTable {
 
     /// The nodes recorded by [`Self::record_dialler`].
     pub(crate) fn diallers(&self) -> BTreeSet<NodeId> {
-        self.diallers.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.diallers.read().clone()
     }
 
     /// Forgets all peers. Their connections close once no request uses them.
     pub(crate) fn clear(&self) {
-        self.peers.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.peers.write().clear();
     }
 }

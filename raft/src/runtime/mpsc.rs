@@ -3,14 +3,13 @@
 use std::{
     collections::VecDeque,
     future::{Future, poll_fn},
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll, Waker, ready},
 };
 
+use antidote::Mutex;
 use openraft::rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError};
 use tokio::task::coop;
-
-use super::lock;
 
 /// An empty queue keeps memory for at most this many messages.
 const IDLE_CAPACITY_MAX: usize = 16;
@@ -49,7 +48,7 @@ impl<T: Send> MpscSender<Channel, T> for Sender<T> {
     fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + Send {
         let mut message = Some(message);
         poll_fn(move |cx| {
-            let mut queue = lock(&self.0);
+            let mut queue = self.0.lock();
             if queue.messages.len() >= queue.count_max {
                 if !queue.blocked.iter().any(|waker| waker.will_wake(cx.waker())) {
                     queue.blocked.push(cx.waker().clone());
@@ -75,14 +74,14 @@ impl<T: Send> MpscSender<Channel, T> for Sender<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        lock(&self.0).sender_count += 1;
+        self.0.lock().sender_count += 1;
         Self(self.0.clone())
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         queue.sender_count -= 1;
         let receiver = if queue.sender_count == 0 { queue.receiver.take() } else { None };
         drop(queue);
@@ -92,7 +91,7 @@ impl<T> Drop for Sender<T> {
 
 impl<T: Send> MpscWeakSender<Channel, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         if queue.sender_count == 0 {
             return None;
         }
@@ -110,7 +109,7 @@ impl<T> Clone for WeakSender<T> {
 impl<T> Receiver<T> {
     /// Takes the oldest message. If there is none, the next one wakes `waker`.
     fn pop(&self, waker: Option<&Waker>) -> Result<T, TryRecvError> {
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         if let Some(message) = queue.messages.pop_front() {
             let blocked = std::mem::take(&mut queue.blocked);
             drop(queue);
@@ -151,7 +150,7 @@ impl<T: Send> MpscReceiver<T> for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     /// Drops the queued messages, so that callers who wait for a reply to one get an error.
     fn drop(&mut self) {
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         queue.has_receiver = false;
         let left = (std::mem::take(&mut queue.messages), queue.receiver.take());
         let blocked = std::mem::take(&mut queue.blocked);

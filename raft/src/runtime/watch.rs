@@ -3,19 +3,18 @@
 use std::{
     future::{Future, poll_fn},
     sync::{
-        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
     task::{Context, Poll, Waker, ready},
 };
 
+use antidote::{Mutex, RwLock, RwLockReadGuard};
 use openraft::rt::{
     Watch, WatchReceiver, WatchSender,
     watch::{RecvError, SendError},
 };
 use tokio::task::coop;
-
-use super::lock;
 
 pub(crate) struct Channel;
 
@@ -58,14 +57,10 @@ impl Watch for Channel {
 }
 
 impl<T> Shared<T> {
-    fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.value.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wake_all(&self) {
         // Wake without the lock: dropping a waker may drop a task, and with it a receiver of this channel.
         let (first, others) = {
-            let mut waiting = lock(&self.waiting);
+            let mut waiting = self.waiting.lock();
             // openraft's channels have up to two waiters with three replicas. Taking those keeps the list's memory.
             let first = [waiting.pop(), waiting.pop()];
             (first, if waiting.is_empty() { Vec::new() } else { std::mem::take(&mut *waiting) })
@@ -87,7 +82,7 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.0.value.write();
         if !modify(&mut value) {
             return false;
         }
@@ -98,7 +93,7 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.0.read()
+        self.0.value.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
@@ -130,7 +125,7 @@ impl<T> Receiver<T> {
     fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
         let budget = ready!(coop::poll_proceed(cx));
         // Check under the lock, so that a change either is seen here or finds the waker.
-        let mut waiting = lock(&self.shared.waiting);
+        let mut waiting = self.shared.waiting.lock();
         // Read before the version: a sender's last change must be seen before its drop.
         let is_closed = self.shared.sender_count.load(SeqCst) == 0;
         let version = self.shared.version.load(SeqCst);
@@ -158,11 +153,11 @@ impl<T: Send + Sync> WatchReceiver<Channel, T> for Receiver<T> {
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.shared.read()
+        self.shared.value.read()
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        let value = self.shared.read();
+        let value = self.shared.value.read();
         self.seen_version = self.shared.version.load(SeqCst);
         value
     }
@@ -177,7 +172,7 @@ impl<T> Clone for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.shared.receiver_count.fetch_sub(1, SeqCst);
-        let mut waiting = lock(&self.shared.waiting);
+        let mut waiting = self.shared.waiting.lock();
         let own = waiting.iter().position(|(id, _)| *id == self.id).map(|index| waiting.swap_remove(index));
         drop(waiting);
         drop(own);

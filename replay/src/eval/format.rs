@@ -106,7 +106,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 fn digest_of(steps: &[StoredStep]) -> Result<String, serde_json::Error> {
-    Ok(digest(&SHA256, &serde_json::to_vec(steps)?).as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(digest(&SHA256, &serde_json::to_vec(steps)?)))
 }
 
 /// One line, without its line ending.

@@ -6,9 +6,10 @@
 mod backlog;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use antidote::{Mutex, MutexGuard};
 use arqon_admin::{Connector, Control, Error, ErrorKind};
 use arqon_proto::{LARGE_PAYLOAD_HEADER, NEEDS_HEADER, Record, job_stamp_of, limits, wire};
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, NewEvent, ProducerOptions, Start};
@@ -54,7 +55,7 @@ struct Partition {
 
 impl Partition {
     fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backlog.lock()
     }
 }
 

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque, btree_map::Entry};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use antidote::Mutex;
 use arqon_admin::Error;
 use arqon_compare::Job;
 use arqon_sdk::{Client, ConsumerOptions, Delivery, NewEvent, Producer, ProducerOptions, Start};
@@ -133,7 +133,7 @@ impl Trials {
     pub(super) fn get(&self, job: Job) -> Result<Trial, Error> {
         let (position, size) = *self.spans.get(&job).ok_or_else(|| Error::failed(format!("job {job} has no trial")))?;
         let mut bytes = vec![0_u8; size];
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut file = self.file.lock();
         file.seek(SeekFrom::Start(position)).map_err(file_failed)?;
         file.read_exact(&mut bytes).map_err(file_failed)?;
         Trial::decode(Bytes::from(bytes)).map_err(Error::failed)

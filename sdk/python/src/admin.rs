@@ -3,8 +3,9 @@
 mod request;
 mod scorer;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use antidote::Mutex;
 use arqon_admin::{Connector, Control, Error, Progress, control_addresses};
 use arqon_replay::ScorerError;
 use futures_util::future::{BoxFuture, FutureExt, Shared};
@@ -33,7 +34,7 @@ struct Target {
 impl Cluster {
     fn report(&self, progress: Progress) {
         if let Progress::Warning(text) | Progress::Notice(text) = progress {
-            self.warnings.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+            self.warnings.lock().push(text);
         }
     }
 }
@@ -101,6 +102,6 @@ impl AdminCall {
     }
 
     fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.warnings.lock())
     }
 }

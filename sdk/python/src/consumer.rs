@@ -1,7 +1,8 @@
 //! The standalone consumer.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use antidote::{Mutex, MutexGuard};
 use arqon_sdk::Position;
 use futures_util::FutureExt;
 use pyo3::prelude::*;
@@ -29,7 +30,7 @@ struct Shared {
 type SavedPosition = Mutex<Option<Position>>;
 
 fn locked(saved_position: &SavedPosition) -> MutexGuard<'_, Option<Position>> {
-    saved_position.lock().unwrap_or_else(PoisonError::into_inner)
+    saved_position.lock()
 }
 
 struct Reading {

@@ -3,12 +3,13 @@
 use std::{
     io::Write,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use futures_util::future::{BoxFuture, join_all};
 use pyo3::prelude::*;
 
@@ -29,7 +30,7 @@ pub struct Buffers {
 
 impl Buffers {
     pub fn add(&self, buffer: &Arc<impl Buffer + 'static>) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         open.retain(|buffer| buffer.strong_count() > 0);
         let buffer = Arc::downgrade(buffer);
         open.push(buffer);
@@ -42,8 +43,7 @@ impl Buffers {
     /// Flushes all buffers and reports losses on stderr. The caller must end the process afterwards.
     pub async fn flush(&self, timeout: Duration) {
         self.is_exiting.store(true, Ordering::Release);
-        let open: Vec<_> =
-            self.open.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect();
+        let open: Vec<_> = self.open.lock().iter().filter_map(Weak::upgrade).collect();
         for lost in join_all(open.iter().map(|buffer| buffer.flush_and_close(timeout))).await.into_iter().flatten() {
             let line = format!("arqonbus: process {} exits, and {lost} may not be written\n", std::process::id());
             let _stderr_may_be_closed = std::io::stderr().write_all(line.as_bytes());

@@ -1,10 +1,11 @@
 //! Workers of exclusive queues, which silence their hardware before they close or the process exits.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_sdk::{Client, Error, HookGuard, PulseSignal, Replays, WorkerOptions};
 use futures_util::future::join_all;
 use pyo3::prelude::*;
@@ -52,16 +53,12 @@ impl Gateway {
         Ok(Arc::new(Self { client, state, pulses, pulse_hooks, closed_at }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn hook(&self) -> Option<Hook> {
-        self.state().hook.as_ref().map(|(hook, _)| hook.clone())
+        self.state.lock().hook.as_ref().map(|(hook, _)| hook.clone())
     }
 
     pub fn set_block(&self, block: Option<PulseSignal>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.block = block;
         state.change_count += 1;
     }
@@ -69,12 +66,12 @@ impl Gateway {
     /// Waits for interrupted pulses, and removes the hook. Another call waits again only if a block has ended since.
     pub async fn close(&self) {
         let mut closed_at = self.closed_at.lock().await;
-        let change_count = Some(self.state().change_count);
+        let change_count = Some(self.state.lock().change_count);
         if *closed_at != change_count {
             within(CLOSE_TIMEOUT, self.wait_for_pulses()).await;
             *closed_at = change_count;
         }
-        self.state().hook = None;
+        self.state.lock().hook = None;
     }
 
     async fn wait_for_pulses(&self) {
@@ -84,7 +81,7 @@ impl Gateway {
             self.client.wait_for_pulses().await;
         }
         // A block that ignores its interruption may have started the hardware after the hook. Its pulse stays open.
-        let block = self.state().block.clone();
+        let block = self.state.lock().block.clone();
         if let Some((hook, pulse)) = self.hook().zip(block) {
             hook.run(&pulse).await;
         }
@@ -100,13 +97,13 @@ pub struct Gateways {
 
 impl Gateways {
     pub fn add(&self, worker: &Arc<worker::Shared>) {
-        let mut workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut workers = self.workers.lock();
         workers.retain(|worker| worker.strong_count() > 0);
         workers.push(Arc::downgrade(worker));
     }
 
     fn workers(&self) -> Vec<Arc<worker::Shared>> {
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
+        self.workers.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     pub fn is_exiting(&self) -> bool {

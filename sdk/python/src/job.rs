@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, Once, PoisonError,
+        Arc, Once,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_sdk::Error;
 use futures_util::future::{BoxFuture, FutureExt};
 use pyo3::prelude::*;
@@ -51,7 +52,7 @@ pub struct Held {
 
 impl Held {
     pub fn job(&self) -> MutexGuard<'_, Option<Arc<arqon_sdk::Job>>> {
-        self.job.lock().unwrap_or_else(PoisonError::into_inner)
+        self.job.lock()
     }
 
     fn is_lost(&self) -> bool {
@@ -61,8 +62,8 @@ impl Held {
     pub fn release(&self) {
         self.was_lost.store(self.is_lost(), Ordering::Relaxed);
         self.job().take();
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        self.worker.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.running.lock().take();
+        self.worker.lock().take();
     }
 
     /// Takes the job from its handler, fails the attempt, and has the job redelivered at once.
@@ -202,7 +203,7 @@ impl Job {
         let worst_case = cost_of(worst_case)?;
         let hook = silence.and_then(Silence::take);
         let job = held.job().clone();
-        let worker = held.worker.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let worker = held.worker.lock().clone();
         // For every pulse, because the application may have reset a signal to its default action.
         silence_on_signals()?;
         let request = async move { job.ok_or(Error::LeaseLost)?.fire(worst_case, repeatable).await };

@@ -4,11 +4,12 @@ use std::{
     collections::VecDeque,
     fmt::{self, Write},
     sync::{
-        Mutex, Once, PoisonError,
+        Once,
         atomic::{AtomicU64, Ordering},
     },
 };
 
+use antidote::Mutex;
 use pyo3::prelude::*;
 use tokio::sync::Notify;
 use tracing::{
@@ -50,7 +51,7 @@ struct Lines {
 
 impl Log {
     fn add(&self, level: u8, text: String) {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.lines.lock();
         match lines.waiting.len() {
             LINE_COUNT_MAX => lines.lost_count += 1,
             _ => lines.waiting.push_back((level, text)),
@@ -61,7 +62,7 @@ impl Log {
     /// The next lines, and whether they are the last.
     async fn next(&self) -> (Vec<(u8, String)>, bool) {
         loop {
-            let lines = std::mem::take(&mut *self.lines.lock().unwrap_or_else(PoisonError::into_inner));
+            let lines = std::mem::take(&mut *self.lines.lock());
             let mut waiting = Vec::from(lines.waiting);
             if lines.lost_count > 0 {
                 waiting.push((WARNING, format!("{} log lines were dropped", lines.lost_count)));
@@ -160,6 +161,6 @@ pub fn next_log_lines(py: Python<'_>) -> (Vec<(u8, String)>, bool) {
 #[pyfunction]
 pub fn end_log() {
     let log = &Process::current().log;
-    log.lines.lock().unwrap_or_else(PoisonError::into_inner).is_ending = true;
+    log.lines.lock().is_ending = true;
     log.notify.notify_one();
 }

@@ -3,9 +3,10 @@
 use std::{
     collections::HashMap,
     io::{ErrorKind, Read, Write},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use antidote::Mutex;
 use arqon_sdk::Error;
 use futures_util::FutureExt;
 use pyo3::prelude::*;
@@ -38,12 +39,8 @@ struct State {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn deliver(&self, number: u64, outcome: Result<ToPython, Error>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.running.remove(&number).is_some() {
             self.push(&mut state, number, outcome);
         }
@@ -63,7 +60,7 @@ pub struct Poster(Arc<Shared>);
 
 impl Poster {
     pub fn post(&self, number: u64, outcome: Result<ToPython, Error>) {
-        self.0.push(&mut self.0.state(), number, outcome);
+        self.0.push(&mut self.0.state.lock(), number, outcome);
     }
 }
 
@@ -81,7 +78,7 @@ impl Mailbox {
             return Ok(Some(outcome.into()));
         }
         // Hold the lock, so that the task cannot deliver before its handle is recorded.
-        let mut state = shared.state();
+        let mut state = shared.state.lock();
         let mailbox = shared.clone();
         let task = runtime.spawn(async move {
             let outcome = work.await;
@@ -118,12 +115,12 @@ impl Mailbox {
                 _ => break,
             }
         }
-        let done = std::mem::take(&mut shared.state().done);
+        let done = std::mem::take(&mut shared.state.lock().done);
         Ok(done.into_iter().map(|(number, outcome)| (number, outcome.into())).collect())
     }
 
     fn cancel(&self, number: u64) {
-        if let Some(task) = self.shared.ours().and_then(|shared| shared.state().running.remove(&number)) {
+        if let Some(task) = self.shared.ours().and_then(|shared| shared.state.lock().running.remove(&number)) {
             task.abort();
         }
     }
@@ -142,7 +139,7 @@ impl From<Result<ToPython, Error>> for Outcome {
 #[pymethods]
 impl Outcome {
     fn get(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        match self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match self.0.lock().take() {
             Some(Ok(to_python)) => to_python(py),
             Some(Err(failed)) => Err(error::exception_for(py, &failed)),
             None => Err(error::invalid("outcome", "was already taken")),

@@ -1,12 +1,8 @@
 //! A lazy operation that a thread or an event loop waits for.
 
-use std::{
-    future::Future,
-    pin::pin,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{future::Future, pin::pin, time::Duration};
 
+use antidote::Mutex;
 use arqon_sdk::{Error, JobScope};
 use futures_util::{
     FutureExt,
@@ -70,7 +66,7 @@ impl Pending {
     }
 
     fn take(&self) -> PyResult<Work> {
-        let work = self.work.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let work = self.work.lock().take();
         work.ok_or_else(|| error::invalid("operation", "was already awaited"))?.take()
     }
 }

@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_sdk::{
     Client, Error,
     heartbeat::{OperatorState, Registered},
@@ -47,13 +48,13 @@ struct State {
 
 impl OperatorState for State {
     fn running_jobs(&self) -> u32 {
-        let workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let workers = self.workers.lock();
         let held_count: usize = workers.iter().filter_map(Weak::upgrade).map(|worker| worker.running_count()).sum();
         self.running.load(Ordering::Relaxed) + held_count as u32
     }
 
     fn waits_for(&self) -> String {
-        self.waits_for.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.waits_for.lock().clone()
     }
 
     fn announced(&self, is_written: bool) {
@@ -92,12 +93,12 @@ impl Presence {
     }
 
     fn set_waits_for(&self, amounts: String) -> PyResult<()> {
-        *self.0.get()?.state.waits_for.lock().unwrap_or_else(PoisonError::into_inner) = amounts;
+        *self.0.get()?.state.waits_for.lock() = amounts;
         Ok(())
     }
 
     fn count_jobs_of(&self, worker: &Worker) -> PyResult<()> {
-        let mut workers = self.0.get()?.state.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut workers = self.0.get()?.state.workers.lock();
         workers.retain(|worker| worker.strong_count() > 0);
         workers.push(Arc::downgrade(worker.shared()?));
         Ok(())

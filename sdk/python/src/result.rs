@@ -12,12 +12,13 @@
 use std::{
     future::pending,
     sync::{
-        Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex as StdMutex;
 use arqon_proto::{
     limits::{HEADER_COUNT_MAX, PAYLOAD_SIZE_MAX, RECORD_SIZE_MAX},
     provenance::CALLS_HEADER,
@@ -125,13 +126,9 @@ enum Handler {
 }
 
 impl Subscription {
-    fn open(&self) -> MutexGuard<'_, Vec<Weak<Shared>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts the timeout of a job's handler.
     fn add(&self, job_result: &Arc<Shared>) {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         if open.len() == open.capacity() {
             open.retain(|job_result| job_result.upgrade().is_some_and(|job_result| job_result.is_running()));
         }
@@ -140,7 +137,7 @@ impl Subscription {
 
     /// The job whose handler has been running longest.
     fn oldest(&self) -> Option<Arc<Shared>> {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         let is_running = |job_result: &Weak<Shared>| job_result.upgrade().filter(|job_result| job_result.is_running());
         let found = open.iter().enumerate().find_map(|(index, job_result)| Some((index, is_running(job_result)?)));
         let ended_count = found.as_ref().map_or(open.len(), |(index, _)| *index);
@@ -150,17 +147,13 @@ impl Subscription {
 }
 
 impl Shared {
-    fn handler(&self) -> MutexGuard<'_, Handler> {
-        self.handler.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_running(&self) -> bool {
-        matches!(*self.handler(), Handler::Running)
+        matches!(*self.handler.lock(), Handler::Running)
     }
 
     /// Stops the handler's timeout.
     fn handler_ended(&self) {
-        let before = std::mem::replace(&mut *self.handler(), Handler::Ended);
+        let before = std::mem::replace(&mut *self.handler.lock(), Handler::Ended);
         match before {
             Handler::Running if self.subscription.prefetches => {
                 self.subscription.worker.prefetch.ended(&self.subscription.worker, self.started.elapsed());
@@ -265,7 +258,7 @@ impl Shared {
         if result.headers.len() + RESERVED_HEADER_COUNT >= HEADER_COUNT_MAX || size > RECORD_SIZE_MAX {
             return result;
         }
-        let calls = match &*self.calls.lock().unwrap_or_else(PoisonError::into_inner) {
+        let calls = match &*self.calls.lock() {
             None => "{}".to_owned(),
             Some(calls) if size + calls.len() <= RECORD_SIZE_MAX => calls.clone(),
             Some(_) => r#"{"problem":"the result has no space for its side calls"}"#.to_owned(),
@@ -312,7 +305,7 @@ fn check_timeouts(subscription: &Subscription) -> Option<Instant> {
         if due > Instant::now() {
             return Some(due);
         }
-        let mut handler = oldest.handler();
+        let mut handler = oldest.handler.lock();
         if matches!(*handler, Handler::Running) {
             *handler = Handler::TimedOut(tokio::spawn(fail_timed_out(oldest.clone())).abort_handle());
         }
@@ -446,7 +439,7 @@ impl JobResult {
     }
 
     fn set_calls(&self, header: String) -> PyResult<()> {
-        *self.0.get()?.calls.lock().unwrap_or_else(PoisonError::into_inner) = Some(header);
+        *self.0.get()?.calls.lock() = Some(header);
         Ok(())
     }
 

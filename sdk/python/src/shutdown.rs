@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_sdk::Error;
 use futures_util::future::{join_all, select_all};
 use pyo3::prelude::*;
@@ -59,7 +60,7 @@ pub struct Shared {
 impl Shared {
     /// Starts the shutdown because the bus has rejected this operator.
     pub fn reject(&self, fatal_error: Error) {
-        self.fatal_error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(fatal_error);
+        self.fatal_error.lock().get_or_insert(fatal_error);
         self.begun.send_replace(true);
     }
 
@@ -117,7 +118,7 @@ impl Shared {
         loop {
             let signal = stop_signal(signals).await;
             self.begun.send_replace(true);
-            if self.fatal_signals.lock().unwrap_or_else(PoisonError::into_inner).contains(&signal) {
+            if self.fatal_signals.lock().contains(&signal) {
                 return signal;
             }
         }
@@ -191,7 +192,7 @@ impl Shutdown {
     }
 
     fn exit_on(&self, signals: Vec<i32>) -> PyResult<()> {
-        *self.shared.get()?.fatal_signals.lock().unwrap_or_else(PoisonError::into_inner) = signals;
+        *self.shared.get()?.fatal_signals.lock() = signals;
         Ok(())
     }
 
@@ -230,7 +231,7 @@ impl Shutdown {
 
     #[getter]
     fn fatal_error(&self, py: Python<'_>) -> PyResult<Option<PyErr>> {
-        let fatal_error = self.shared.get()?.fatal_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let fatal_error = self.shared.get()?.fatal_error.lock().clone();
         Ok(fatal_error.map(|fatal_error| error::exception_for(py, &fatal_error)))
     }
 

@@ -1,10 +1,8 @@
 //! Calls a silence hook that is written in Python.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use antidote::{Mutex, MutexGuard};
 use arqon_sdk::{PulseSignal, SilenceHook};
 use pyo3::prelude::*;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
@@ -66,7 +64,7 @@ pub struct Silence(ProcessLocal<Mutex<Option<Hook>>>);
 
 impl Silence {
     pub fn take(&self) -> Option<Hook> {
-        self.0.ours()?.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.ours()?.lock().take()
     }
 }
 
@@ -79,7 +77,7 @@ pub fn silence_channel() -> (Silence, SilenceCalls) {
 
 impl SilenceCalls {
     fn current(&self) -> PyResult<MutexGuard<'_, Option<Call>>> {
-        Ok(self.0.get()?.current.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(self.0.get()?.current.lock())
     }
 }
 

@@ -1,12 +1,8 @@
 //! The client's connections, so that a forked child can close its copies of them.
 
-use std::{
-    collections::HashMap,
-    mem::MaybeUninit,
-    os::fd::RawFd,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::HashMap, mem::MaybeUninit, os::fd::RawFd};
 
+use antidote::Mutex;
 use pyo3::prelude::*;
 
 use crate::process::Process;
@@ -20,12 +16,12 @@ pub fn record(descriptor: RawFd) {
     let mut status = MaybeUninit::<libc::stat>::uninit();
     // SAFETY: `status` is large enough for `fstat`, and is read only if `fstat` has filled it.
     let inode = unsafe { (libc::fstat(descriptor, status.as_mut_ptr()) == 0).then(|| status.assume_init().st_ino) };
-    let mut sockets = Process::current().sockets.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut sockets = Process::current().sockets.0.lock();
     sockets.extend(inode.map(|inode| (descriptor, inode)));
 }
 
 #[pyfunction]
 pub fn sockets() -> HashMap<RawFd, libc::ino_t> {
-    let recorded = |process: &Process| process.sockets.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let recorded = |process: &Process| process.sockets.0.lock().clone();
     Process::started().map(recorded).unwrap_or_default()
 }

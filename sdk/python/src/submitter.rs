@@ -1,11 +1,8 @@
 //! Submits the jobs of a sweep in batches, and awaits all their results in one task.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{limits::PAYLOAD_SIZE_MAX, retry_headers};
 use arqon_sdk::{Error, NewEvent, Receipt};
 use futures_util::{
@@ -81,7 +78,7 @@ impl Shared {
     /// Passes the unsent jobs to the producer. Holds the lock meanwhile, which keeps them in order.
     fn flush(&self) {
         let _runtime = Process::current().runtime.enter();
-        let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unsent = self.unsent.lock();
         let start = |(number, job)| {
             let writes = self.writes.clone();
             let confirm = move |receipt| {
@@ -126,7 +123,7 @@ impl Submitter {
             // `NewEvent::retry_of` would remove the delay and expiry time, but here they are meant for the new run.
             job.headers.extend(retry_headers(&topic, partition, offset));
         }
-        let mut unsent = shared.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unsent = shared.unsent.lock();
         unsent.push((number, job));
         if unsent.len() == 1 {
             let shared = shared.clone();

@@ -1,7 +1,8 @@
 //! Gets tokens from a Python callback.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use antidote::Mutex;
 use arqon_sdk::Credentials;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
@@ -21,7 +22,7 @@ pub struct TokenCalls {
 impl TokenCalls {
     /// The credentials that send their requests here. Returns `None` after the first call.
     pub fn credentials(&self) -> Option<Credentials> {
-        let caller = self.caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let caller = self.caller.lock().take()?;
         Some(Credentials::token_from_async(move || {
             let caller = caller.clone();
             async move {
@@ -34,7 +35,7 @@ impl TokenCalls {
     }
 
     fn answer(&self, answer: Result<String, String>) {
-        let reply = self.answering.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let reply = self.answering.lock().take();
         // The requester may be gone.
         let _delivered = reply.map(|reply| reply.send(answer));
     }
@@ -53,7 +54,7 @@ impl TokenCalls {
         let calls = self.calls.get()?;
         let call = py.detach(|| Process::current().runtime.block_on(async { calls.lock().await.recv().await }));
         let is_wanted = call.is_some();
-        *self.answering.lock().unwrap_or_else(PoisonError::into_inner) = call;
+        *self.answering.lock() = call;
         Ok(is_wanted)
     }
 

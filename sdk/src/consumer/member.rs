@@ -8,12 +8,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::wire;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -66,7 +67,7 @@ pub(crate) struct ProgressMap(Arc<Mutex<BTreeMap<u32, Arc<Progress>>>>);
 
 impl ProgressMap {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<Progress>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -101,8 +101,7 @@ impl Position {
 /// offset, followed by `r` and the recovery count if that is not 0, or nothing if the partition was not read.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "v1:{}:", self.topic)?;
-        self.topic_id.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+        write!(f, "v1:{}:{}", self.topic, hex::encode(&self.topic_id))?;
         for (index, cursor) in self.cursors.iter().enumerate() {
             f.write_str(if index == 0 { ":" } else { "," })?;
             match cursor {

@@ -18,7 +18,7 @@ struct Log {
 
 impl OperatorTopic for Arc<Mutex<Log>> {
     fn append(&self, records: Vec<Record>) -> BoxFuture<'_, Result<Written, Error>> {
-        let mut log = self.lock().unwrap();
+        let mut log = self.lock();
         let refused = log.refusal.and_then(|refusal| records.iter().find_map(refusal));
         if refused.is_none() {
             log.entries.push(records);
@@ -65,18 +65,18 @@ impl Process {
     }
 
     fn refuse(&self, refusal: Refusal) {
-        self.log.lock().unwrap().refusal = Some(refusal);
+        self.log.lock().refusal = Some(refusal);
     }
 
     /// The number of records in each entry of the next `count` intervals.
     async fn entries(&self, count: u32) -> Vec<usize> {
-        self.log.lock().unwrap().entries.clear();
+        self.log.lock().entries.clear();
         tokio::time::sleep(INTERVAL * count).await;
-        self.log.lock().unwrap().entries.iter().map(Vec::len).collect()
+        self.log.lock().entries.iter().map(Vec::len).collect()
     }
 
     fn first_record(&self) -> Record {
-        self.log.lock().unwrap().entries[0][0].clone()
+        self.log.lock().entries[0][0].clone()
     }
 
     fn failed(&self) -> Vec<usize> {

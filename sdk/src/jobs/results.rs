@@ -11,11 +11,12 @@
 use std::{
     collections::{BTreeMap, HashMap},
     hash::{Hash, Hasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{DecodeError, cause_offsets, wire};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
@@ -131,12 +132,12 @@ impl Wait {
 
     /// The offset up to which results were searched; `None` once the result is found.
     pub(super) fn searched_to(&self) -> Option<u64> {
-        self.partition.state().waiters.searched_to(self.ticket?)
+        self.partition.state.lock().waiters.searched_to(self.ticket?)
     }
 
     pub(super) fn poll_result(&mut self, context: &Context<'_>) -> Poll<Result<Box<Event>, Error>> {
         let Some(ticket) = self.ticket else { return Poll::Ready(Err(Error::Closed)) };
-        let polled = self.partition.state().waiters.poll(ticket, context.waker());
+        let polled = self.partition.state.lock().waiters.poll(ticket, context.waker());
         self.ticket.take_if(|_| polled.is_ready());
         polled
     }
@@ -145,7 +146,7 @@ impl Wait {
 impl Drop for Wait {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            self.partition.state().waiters.remove(ticket);
+            self.partition.state.lock().waiters.remove(ticket);
         }
     }
 }
@@ -236,7 +237,7 @@ impl Results {
         from: u64,
     ) -> Wait {
         let partition = self.waiters(source);
-        let ticket = partition.add(partition.state(), router, jobs, offset, from);
+        let ticket = partition.add(partition.state.lock(), router, jobs, offset, from);
         Wait { partition, ticket: Some(ticket), job: offset, start: from }
     }
 
@@ -250,7 +251,7 @@ impl Results {
         time_ms: u64,
     ) -> Option<Wait> {
         let partition = self.waiters(source);
-        let state = partition.state();
+        let state = partition.state.lock();
         let start = *state.time_offsets.get(&step_of(time_ms))?;
         let ticket = partition.add(state, router, jobs, offset, start);
         Some(Wait { partition, ticket: Some(ticket), job: offset, start })
@@ -259,7 +260,7 @@ impl Results {
     /// Acquires a permit for a status request about a job of `source`.
     pub(crate) async fn status_permit(&self, source: &ResultsPartition) -> Result<SemaphorePermit<'_>, AcquireError> {
         let permit = self.status_permits.acquire().await?;
-        if self.waiters(source).state().delivered_at.is_some_and(|at| at.elapsed() < ARRIVING_TIME) {
+        if self.waiters(source).state.lock().delivered_at.is_some_and(|at| at.elapsed() < ARRIVING_TIME) {
             sleep(STATUS_PAUSE).await;
         }
         Ok(permit)
@@ -274,7 +275,7 @@ impl Results {
     ) -> Result<u64, Error> {
         let partition = self.waiters(source);
         let time_ms = step_of(time_ms);
-        let known = || partition.state().time_offsets.get(&time_ms).copied();
+        let known = || partition.state.lock().time_offsets.get(&time_ms).copied();
         if let Some(offset) = known() {
             return Ok(offset);
         }
@@ -285,7 +286,7 @@ impl Results {
         let expected = ExpectedTopic { topic_id: source.topic.topic_id.clone(), recoveries: source.recoveries };
         let lookup = list_offsets(router, &source.topic.topic, source.partition, From::Time(time_ms), None, expected);
         let offset = Box::pin(lookup).await?;
-        let offsets = &mut partition.state().time_offsets;
+        let offsets = &mut partition.state.lock().time_offsets;
         if offsets.len() == OFFSET_COUNT_MAX {
             offsets.pop_first();
         }
@@ -294,7 +295,7 @@ impl Results {
     }
 
     fn waiters(&self, source: &ResultsPartition) -> Arc<PartitionWaiters> {
-        let mut partitions = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut partitions = self.partitions.lock();
         if let Some(waiters) = partitions.get(source) {
             return waiters.clone();
         }
@@ -317,10 +318,6 @@ fn step_of(time_ms: u64) -> u64 {
 }
 
 impl PartitionWaiters {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a waiter, and makes sure that the reader fetches for it.
     fn add(
         self: &Arc<Self>,
@@ -350,7 +347,7 @@ impl PartitionWaiters {
         let mut pending = FuturesUnordered::new();
         loop {
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 while let Some(round) = state.waiters.next_round() {
                     pending.push(self.fetch(&router, round, retry_at));
                 }
@@ -365,7 +362,7 @@ impl PartitionWaiters {
                 () = self.waiter_added.notified() => continue,
             };
             let (finished, wakers) = {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 (state.finish(&round, found), state.waiters.take_wakers())
             };
             wakers.into_iter().for_each(Waker::wake);
@@ -383,7 +380,7 @@ impl PartitionWaiters {
             sleep_until(not_before).await;
         }
         let select = |jobs: &[u64]| {
-            let state = self.state();
+            let state = self.state.lock();
             jobs.iter().map(|job| state.waiters.awaits(*job)).collect()
         };
         let found = self.source.fetch(router, round.from, round.jobs(), round.wait, false, select).await;

@@ -1,7 +1,6 @@
 //! Buffer pool: reuses the memory of written batches, which is already mapped and warm.
 
-use std::sync::{Mutex, PoisonError};
-
+use antidote::Mutex;
 use bytes::{Bytes, BytesMut};
 
 use crate::limits;
@@ -14,7 +13,7 @@ pub(crate) struct BufferPool {
 impl BufferPool {
     /// An empty buffer.
     pub(crate) fn take(&self) -> BytesMut {
-        self.buffers.lock().unwrap_or_else(PoisonError::into_inner).pop().unwrap_or_default()
+        self.buffers.lock().pop().unwrap_or_default()
     }
 
     /// Keeps the memory of `bytes` for reuse, unless it is still shared.
@@ -23,7 +22,7 @@ impl BufferPool {
         if buffer.capacity() > limits::POOLED_BUFFER_SIZE_MAX {
             return;
         }
-        let mut buffers = self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buffers = self.buffers.lock();
         if buffers.len() < limits::POOLED_BUFFER_COUNT_MAX {
             buffers.push(buffer);
         }

@@ -9,12 +9,13 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::limits;
@@ -69,7 +70,7 @@ impl Hold {
 
 impl Congestion {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Holds a batch whose linger has ended, if it is to wait longer with `in_flight` batches in flight.

@@ -10,12 +10,13 @@
 use std::{
     collections::{HashMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{Batch, DecodeError, RecordParts, records};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::Xxh3;
@@ -73,11 +74,7 @@ impl ById {
 
 impl DedupCache {
     pub(super) fn by_id(&self) -> MutexGuard<'_, ById> {
-        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn unknown(&self) -> MutexGuard<'_, Vec<UnknownBatch>> {
-        self.unknown.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.lock()
     }
 
     /// Remembers the events of a batch whose outcome is unknown. `outcome` resolves once it is known.
@@ -93,7 +90,7 @@ impl DedupCache {
         if let Err(error) = read {
             tracing::error!(%error, "cannot decode a batch that this producer built");
         }
-        let mut unknown = self.unknown();
+        let mut unknown = self.unknown.lock();
         unknown.retain(UnknownBatch::is_remembered);
         unknown.push(UnknownBatch { outcome, events });
         self.unknown_count.store(unknown.len(), Ordering::Relaxed);
@@ -106,7 +103,7 @@ impl DedupCache {
         }
         let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let content = content(record.event_type, record.schema, record.key, headers, record.extension, record.payload);
-        let mut unknown = self.unknown();
+        let mut unknown = self.unknown.lock();
         unknown.retain(UnknownBatch::is_remembered);
         self.unknown_count.store(unknown.len(), Ordering::Relaxed);
         // Oldest first, because callers resend identical events in their original order.
@@ -122,7 +119,7 @@ impl DedupCache {
 
     /// Makes the event matchable again after its waiter got another unknown outcome.
     fn restore_unknown(&self, content: u128, event_ref: EventRef) {
-        let mut unknown = self.unknown();
+        let mut unknown = self.unknown.lock();
         if let Some(batch) = unknown.iter_mut().find(|batch| event_ref.is_of(&batch.outcome)) {
             batch.events.entry(content).or_default().insert(0, event_ref);
         }

@@ -5,12 +5,13 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
     task::{Context, Poll, Waker},
 };
 
+use antidote::Mutex;
 use arqon_proto::wire;
 use tokio::time::Instant;
 use wire::Durability;
@@ -157,7 +158,7 @@ impl Outcome {
             let _known_before = self.known_at.set(Instant::now());
         }
         let _already_known = self.known.set(known);
-        let waiting = std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+        let waiting = std::mem::take(&mut *self.waiting.lock());
         for waker in waiting {
             waker.wake();
         }
@@ -252,7 +253,7 @@ impl Delivery {
         if outcome.is_known() {
             return Poll::Ready(());
         }
-        let mut waiting = outcome.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = outcome.waiting.lock();
         // The outcome may have been set before the lock was acquired.
         if outcome.is_known() {
             return Poll::Ready(());

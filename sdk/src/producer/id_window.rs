@@ -2,9 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+use antidote::Mutex;
 
 const INTERVAL: Duration = Duration::from_secs(600);
 
@@ -12,7 +13,7 @@ const INTERVAL: Duration = Duration::from_secs(600);
 static WARNED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 pub(super) fn warn(topic: &str, window_ms: u64) {
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut warned = WARNED.lock();
     warned.retain(|_, at| at.elapsed() < INTERVAL);
     if !warned.contains_key(topic) {
         warned.insert(topic.to_owned(), Instant::now());

@@ -2,10 +2,11 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{Batch, Header, wire};
 use bytes::Bytes;
 use tokio::{
@@ -94,7 +95,7 @@ impl Lanes {
     }
 
     fn lane(&self, router: &Arc<Router>, produce: &wire::Produce) -> Arc<Lane> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         let key = (produce.topic.clone(), produce.partition);
         if let Some(lane) = open.get(&key) {
             return lane.clone();

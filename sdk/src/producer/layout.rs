@@ -11,12 +11,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{DecodeError, records, retried_run, wire};
 use tokio::{
     sync::Notify,
@@ -135,7 +136,7 @@ impl Layout {
 
     /// Takes back a batch that was rejected because partitions were added.
     pub(super) fn queue_for_repartition(&self, batch: UnwrittenBatch, was_in_flight: bool) {
-        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).push(batch);
+        self.unwritten.lock().push(batch);
         if was_in_flight {
             self.batch_resolved();
         }
@@ -143,11 +144,11 @@ impl Layout {
     }
 
     fn take_unwritten(&self) -> Vec<UnwrittenBatch> {
-        std::mem::take(&mut *self.unwritten.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.unwritten.lock())
     }
 
     fn has_unwritten(&self) -> bool {
-        !self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !self.unwritten.lock().is_empty()
     }
 
     /// Waits until no batch is in flight.

@@ -12,12 +12,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
     sync::Notify,
@@ -91,16 +92,12 @@ impl<S: BatchSource> Front<S> {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A handle to a pipeline. Queued batches are still sent after the last handle is dropped.
 pub(crate) struct PipelineHandle<S: BatchSource>(Arc<Pipeline<S>>);
 
 impl<S: BatchSource> Drop for PipelineHandle<S> {
     fn drop(&mut self) {
-        lock(&self.0.front).closed = true;
+        self.0.front.lock().closed = true;
         self.0.driver.notify_one();
     }
 }
@@ -112,7 +109,7 @@ impl<S: BatchSource> PipelineHandle<S> {
             let pipeline = pipeline.clone();
             let sink = move |input| {
                 if let Some(pipeline) = pipeline.upgrade() {
-                    lock(&pipeline.input).push(input);
+                    pipeline.input.lock().push(input);
                     pipeline.kick();
                 }
             };
@@ -133,7 +130,7 @@ impl<S: BatchSource> PipelineHandle<S> {
     /// Changes the batch source with `with`, which returns when the next send should happen.
     pub(crate) fn add<T>(&self, with: impl FnOnce(&mut S) -> (T, SendAt)) -> T {
         let pipeline = &self.0;
-        let mut front = lock(&pipeline.front);
+        let mut front = pipeline.front.lock();
         let (out, send_at) = with(&mut front.source);
         let wakes = front.wakes_driver(send_at == SendAt::Now) || send_at == SendAt::Soon;
         drop(front);
@@ -148,7 +145,7 @@ impl<S: BatchSource> PipelineHandle<S> {
 
     /// Whether no batch is queued or in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.0.in_flight).is_empty() && lock(&self.0.front).source.is_empty()
+        self.0.in_flight.lock().is_empty() && self.0.front.lock().source.is_empty()
     }
 }
 
@@ -169,25 +166,25 @@ impl<S: BatchSource> Pipeline<S> {
     }
 
     fn round(&self) {
-        let mut in_flight = lock(&self.in_flight);
-        let input = std::mem::take(&mut *lock(&self.input));
+        let mut in_flight = self.in_flight.lock();
+        let input = std::mem::take(&mut *self.input.lock());
         for input in input {
             in_flight.handle(input);
         }
         in_flight.pump();
         while in_flight.has_capacity() {
-            let mut front = lock(&self.front);
+            let mut front = self.front.lock();
             let Some(batch) = front.source.next(in_flight.len(), &self.driver) else { break };
             drop(front);
             in_flight.push(S::finish(batch));
         }
         let futures = in_flight.take_futures();
-        let mut front = lock(&self.front);
+        let mut front = self.front.lock();
         front.has_capacity = in_flight.has_capacity();
         let wakes = front.wakes_driver(false);
         drop((front, in_flight));
         let has_futures = !futures.is_empty();
-        lock(&self.futures).extend(futures);
+        self.futures.lock().extend(futures);
         if wakes || has_futures {
             self.driver.notify_one();
         }
@@ -197,11 +194,11 @@ impl<S: BatchSource> Pipeline<S> {
     async fn drive(self: Arc<Self>) {
         let mut futures = FuturesUnordered::new();
         loop {
-            futures.extend(std::mem::take(&mut *lock(&self.futures)));
+            futures.extend(std::mem::take(&mut *self.futures.lock()));
             let Some(wakes) = self.next_wake() else { break };
             tokio::select! {
                 () = self.driver.notified() => {}
-                Some(input) = futures.next() => lock(&self.input).push(input),
+                Some(input) = futures.next() => self.input.lock().push(input),
                 () = until(wakes) => {}
             }
             self.kick();
@@ -210,8 +207,8 @@ impl<S: BatchSource> Pipeline<S> {
 
     /// The driver's next wake-up time, or `None` if it can exit.
     fn next_wake(&self) -> Option<Option<Instant>> {
-        let in_flight = lock(&self.in_flight);
-        let mut front = lock(&self.front);
+        let in_flight = self.in_flight.lock();
+        let mut front = self.front.lock();
         let is_empty = in_flight.is_empty() && front.source.is_empty();
         if is_empty && front.closed {
             return None;

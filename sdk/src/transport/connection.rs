@@ -3,10 +3,11 @@
 //! It either owns a link or, for a Shield's clients, is multiplexed over a shared one.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
+use antidote::Mutex;
 use arqon_proto::{CLIENT_VERSIONS, wire};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -158,7 +159,7 @@ impl Connection {
 
     /// The token that the server knows.
     pub(crate) fn token(&self) -> Arc<str> {
-        self.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.token.lock().clone()
     }
 
     /// Whether the connection supports re-authentication and uses a token other than `token`.
@@ -176,7 +177,7 @@ impl Connection {
         };
         match self.exchange(Body::Hello(hello), &[], deadline).await? {
             (Body::Welcome(welcome), _) => {
-                *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
+                *self.token.lock() = token;
                 Ok(welcome.token_ms)
             }
             (Body::Error(error), _) => Err(error.into()),

@@ -1,10 +1,8 @@
 //! One client's pending requests, on a dedicated or shared connection.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
+use antidote::Mutex;
 use arqon_proto::wire::frame::Body;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -83,29 +81,25 @@ impl Inbox {
         Self { address: address.clone(), client, pending: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Why no more requests can be sent.
     pub(crate) fn end(&self) -> Option<Error> {
-        self.lock().end().cloned()
+        self.pending.lock().end().cloned()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().requests.is_empty()
+        self.pending.lock().requests.is_empty()
     }
 
     /// Whether the client has reached its in-flight limit. On a shared connection it leaves capacity for the others.
     pub(crate) fn is_full(&self) -> bool {
-        let pending = self.lock();
+        let pending = self.pending.lock();
         let is_over_size = self.client > 0 && pending.size >= limits::SHARED_SIZE_MAX;
         pending.end().is_none() && (is_over_size || pending.requests.len() >= limits::REQUEST_COUNT_MAX)
     }
 
     /// Registers a request whose response goes to `reply`. Returns its id and the frame to send.
     pub(crate) fn register(&self, reply: Reply, body: Body, payload: &[Bytes]) -> Result<(u64, Outgoing), StartError> {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         if let Some(end) = pending.end() {
             return Err(StartError::Failed(end.clone()));
         }
@@ -119,24 +113,24 @@ impl Inbox {
 
     /// Discards the response to request `id`.
     pub(crate) fn forget(&self, id: u64) {
-        self.lock().take(id);
+        self.pending.lock().take(id);
     }
 
     /// Delivers a response. Returns `false` if the request is no longer pending.
     pub(crate) fn answer(&self, id: u64, answer: Answer) -> bool {
-        let reply = self.lock().take(id);
+        let reply = self.pending.lock().take(id);
         reply.map(|reply| reply.send(Ok(answer))).is_some()
     }
 
     /// Records that the server accepts no new requests.
     pub(crate) fn end_with(&self, error: &Error) {
-        self.lock().ending = Some(error.clone());
+        self.pending.lock().ending = Some(error.clone());
     }
 
     /// Fails all pending requests. Returns `false` if that was already done.
     pub(crate) fn lose(&self, error: &Error) -> bool {
         let (error, requests) = {
-            let mut pending = self.lock();
+            let mut pending = self.pending.lock();
             if pending.lost.is_some() {
                 return false;
             }

@@ -10,10 +10,11 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::wire::ErrorCode;
 use futures_util::future::join_all;
 use tokio::{
@@ -102,10 +103,6 @@ impl Keyring {
         Ok(Self { credentials, state: Mutex::new(state) })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the credentials are renewable.
     pub(crate) fn renews(&self) -> bool {
         self.credentials.renews()
@@ -114,7 +111,7 @@ impl Keyring {
     /// The connector for the next TLS connection.
     pub(crate) fn tls(&self) -> Option<TlsConnector> {
         let read = self.credentials.read_ca();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match read {
             Ok(Some(ca)) if state.ca.as_ref() != Some(&ca) => match connector(&ca) {
                 Ok(tls) => (state.ca, state.tls) = (Some(ca), Some(tls)),
@@ -131,7 +128,7 @@ impl Keyring {
     /// # Errors
     /// [`Error::Invalid`] if the source has never supplied a token.
     pub(crate) async fn token(&self) -> Result<Arc<str>, Error> {
-        let known = self.state().newest.clone();
+        let known = self.state.lock().newest.clone();
         match known {
             Some(token) if !self.credentials.is_file() => Ok(token),
             _ => self.refresh().await,
@@ -141,7 +138,7 @@ impl Keyring {
     /// Refreshes the token, keeping the previous one on failure.
     async fn refresh(&self) -> Result<Arc<str>, Error> {
         let read = self.credentials.read_token().await;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match (read, state.newest.clone()) {
             (Ok(token), known) if known.as_ref() != Some(&token) => {
                 state.take(token.clone());
@@ -160,14 +157,14 @@ impl Keyring {
 
     /// An alternative token to try after `rejected` was rejected.
     pub(crate) async fn fallback_token(&self, rejected: &Arc<str>) -> Option<Arc<str>> {
-        let newest = if self.renews() { self.refresh().await.ok() } else { self.state().newest.clone() };
-        let accepted = self.state().accepted.clone();
+        let newest = if self.renews() { self.refresh().await.ok() } else { self.state.lock().newest.clone() };
+        let accepted = self.state.lock().accepted.clone();
         [newest, accepted].into_iter().flatten().find(|token| token != rejected)
     }
 
     /// Records that `server` accepted `token`, valid for `lifetime_ms` if reported.
     pub(crate) fn accepted(&self, server: &Address, token: &Arc<str>, lifetime_ms: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.rejecting.remove(server);
         state.accepted = Some(token.clone());
         if state.newest.as_ref() != Some(token) {
@@ -192,7 +189,7 @@ impl Keyring {
         if matches!(error.exact_code(), Some(ErrorCode::TokenExpired | ErrorCode::TokenNotYetValid)) {
             return;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.rejecting.len() >= limits::ADDRESS_COUNT_MAX {
             state.rejecting.clear();
         }
@@ -209,7 +206,7 @@ impl Keyring {
             _ if self.renews() && error.code() == Some(ErrorCode::AuthenticationFailed) => "a new one",
             _ => return error,
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.accepted.is_none() {
             return error;
         }
@@ -222,7 +219,7 @@ impl Keyring {
 
     /// Makes `token` the current token.
     pub(crate) fn set_token(&self, token: String) {
-        self.state().take(token.into());
+        self.state.lock().take(token.into());
     }
 
     /// Re-authenticates `connection` if it does not use the newest token.
@@ -230,7 +227,7 @@ impl Keyring {
     /// # Errors
     /// The server rejects the token. The connection keeps its previous one.
     pub(crate) async fn reauthenticate(&self, connection: &Connection, deadline: Instant) -> Result<(), Error> {
-        let Some(newest) = self.state().newest.clone().filter(|newest| connection.needs_token(newest)) else {
+        let Some(newest) = self.state.lock().newest.clone().filter(|newest| connection.needs_token(newest)) else {
             return Ok(());
         };
         let lifetime_ms = connection.reauthenticate(newest.clone(), deadline).await?;
@@ -244,7 +241,7 @@ impl Keyring {
     /// The first rejection, if no server accepts the token.
     pub(crate) async fn reauthenticate_all(&self, connections: &Connections, deadline: Instant) -> Result<(), Error> {
         let open: Vec<Arc<Connection>> = {
-            let connections = connections.lock().unwrap_or_else(PoisonError::into_inner);
+            let connections = connections.lock();
             connections.values().filter_map(|cell| cell.get().cloned()).collect()
         };
         let results = join_all(open.iter().map(|connection| self.reauthenticate(connection, deadline))).await;
@@ -262,7 +259,7 @@ impl Keyring {
     }
 
     fn is_due(&self) -> bool {
-        self.credentials.is_file() || self.state().refresh_at.is_some_and(|at| at <= Instant::now())
+        self.credentials.is_file() || self.state.lock().refresh_at.is_some_and(|at| at <= Instant::now())
     }
 }
 
@@ -281,7 +278,7 @@ impl Renewal {
                 }
                 let Some(connections) = connections.upgrade() else { break };
                 if let Err(error) = keyring.reauthenticate_all(&connections, Instant::now() + timeout).await {
-                    let mut state = keyring.state();
+                    let mut state = keyring.state.lock();
                     state.warn_once(&error);
                     if state.refresh_at.is_none() {
                         state.schedule_refresh();

@@ -14,13 +14,14 @@ use std::{
     collections::{HashMap, VecDeque},
     future::poll_fn,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{frame_client, wire};
 use bytes::Bytes;
 use tokio::{
@@ -198,7 +199,7 @@ impl Link {
     pub(crate) fn add_client(&self) -> Arc<Inbox> {
         let client = self.client_count.fetch_add(1, Ordering::Relaxed) + 1;
         let inbox = Arc::new(Inbox::new(&self.address, client));
-        let mut others = self.lock_others();
+        let mut others = self.others.lock();
         if let Some(end) = self.own.end() {
             inbox.lose(&end);
         } else {
@@ -215,7 +216,7 @@ impl Link {
 
     /// Removes `client`. Later frames for it are discarded.
     pub(crate) fn remove_client(&self, client: u64) {
-        let Some(inbox) = self.lock_others().remove(&client) else { return };
+        let Some(inbox) = self.others.lock().remove(&client) else { return };
         inbox.lose(&self.lost("closed by the client"));
         // Older servers would treat the detach frame as a request.
         if self.is_shared.load(Ordering::Relaxed)
@@ -225,12 +226,8 @@ impl Link {
         }
     }
 
-    fn lock_others(&self) -> MutexGuard<'_, HashMap<u64, Arc<Inbox>>> {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn lock_outbox(&self) -> MutexGuard<'_, Outbox> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outbox.lock()
     }
 
     /// Whether the write queue is full, so that senders must wait.
@@ -317,7 +314,7 @@ impl Link {
 
     /// Whether a request of any client has no response yet.
     pub(crate) fn has_pending(&self) -> bool {
-        !self.own.is_empty() || self.lock_others().values().any(|inbox| !inbox.is_empty())
+        !self.own.is_empty() || self.others.lock().values().any(|inbox| !inbox.is_empty())
     }
 
     /// Returns once a client is waiting for a response, or was refused. An isolated leader may refuse every retry at once.
@@ -360,7 +357,7 @@ impl Link {
             outbox.end_reason.get_or_insert_with(|| reason.to_owned());
             outbox.wake_task();
         }
-        let others = std::mem::take(&mut *self.lock_others());
+        let others = std::mem::take(&mut *self.others.lock());
         for inbox in others.into_values() {
             inbox.lose(&self.lost(reason));
         }
@@ -374,7 +371,7 @@ impl Link {
     /// The time since the last frame arrived from a node, or the last byte from a Shield.
     pub(crate) fn silence(&self) -> Duration {
         if let Some(last_read) = &self.last_read {
-            return last_read.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+            return last_read.lock().elapsed();
         }
         let last = Duration::from_millis(self.last_received_ms.load(Ordering::Relaxed));
         self.opened.elapsed().saturating_sub(last)
@@ -387,7 +384,7 @@ impl Link {
         }
         match frame_client(frame).map_err(|error| error.to_string())? {
             0 => Ok(Some(self.own.clone())),
-            client => Ok(self.lock_others().get(&client).cloned()),
+            client => Ok(self.others.lock().get(&client).cloned()),
         }
     }
 
@@ -405,12 +402,12 @@ impl Link {
                 let end = self.lost(&Error::from(error).to_string());
                 inbox.end_with(&end);
                 if inbox.client == 0 {
-                    self.lock_others().values().for_each(|other| other.end_with(&end));
+                    self.others.lock().values().for_each(|other| other.end_with(&end));
                 }
                 self.capacity.notify_waiters();
             }
             Some(Body::Detach(_)) => {
-                self.lock_others().remove(&inbox.client);
+                self.others.lock().remove(&inbox.client);
                 inbox.lose(&self.lost("detached by the server"));
                 self.capacity.notify_waiters();
             }

@@ -8,12 +8,13 @@ use std::{
     borrow::Cow,
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::wire::{ErrorCode, frame::Body};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -107,10 +108,6 @@ struct Failure {
 /// A server, and the outcome of connecting to it.
 type Dialed<'a> = (&'a Address, Result<Arc<Connection>, Error>);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Router").field("options", &self.options).finish_non_exhaustive()
@@ -165,30 +162,30 @@ impl Router {
 
     /// The token's tenant, as reported by a server; empty before the first connection.
     pub(crate) fn tenant(&self) -> Arc<str> {
-        lock(&self.tenant).clone()
+        self.tenant.lock().clone()
     }
 
     /// Remembers `error` of an artifact operation if it is a missing permission, for the workers of this client.
     #[cfg(feature = "artifacts")]
     pub(crate) fn artifact_failed(&self, error: &Error) {
         if error.is_denied() {
-            *lock(&self.artifact_denial) = Some((Instant::now(), error.clone()));
+            *self.artifact_denial.lock() = Some((Instant::now(), error.clone()));
         }
     }
 
     /// The permission that an artifact operation lacked within the last `window`.
     pub(crate) fn artifact_denial(&self, window: Duration) -> Option<Error> {
-        lock(&self.artifact_denial).as_ref().filter(|(at, _)| at.elapsed() < window).map(|(_, error)| error.clone())
+        self.artifact_denial.lock().as_ref().filter(|(at, _)| at.elapsed() < window).map(|(_, error)| error.clone())
     }
 
     /// Remembers that a quota has failed an operation, for the workers of this client.
     pub(crate) fn note_quota_refusal(&self) {
-        *lock(&self.quota_refused_at) = Some(Instant::now());
+        *self.quota_refused_at.lock() = Some(Instant::now());
     }
 
     /// Whether a quota has failed an operation within the last `window`.
     pub(crate) fn was_refused_by_quota(&self, window: Duration) -> bool {
-        lock(&self.quota_refused_at).is_some_and(|at| at.elapsed() < window)
+        self.quota_refused_at.lock().is_some_and(|at| at.elapsed() < window)
     }
 
     /// Returns the open connection to `address`, or connects. Concurrent callers share one attempt.
@@ -200,10 +197,10 @@ impl Router {
     /// After one server has reported the token as revoked, any other that accepts it has missed that. So the same server
     /// is asked again, which notices a renewed or restored token.
     async fn check_revocation(&self) -> Result<(), Error> {
-        let Some(server) = lock(&self.revoked_at).clone() else { return Ok(()) };
+        let Some(server) = self.revoked_at.lock().clone() else { return Ok(()) };
         match timeout(limits::FALLBACK_CONNECT_TIMEOUT, Box::pin(self.shared_connection(&server))).await {
             Ok(Err(error)) if is_revoked(&error) => return Err(error),
-            _ => *lock(&self.revoked_at) = None,
+            _ => *self.revoked_at.lock() = None,
         }
         Ok(())
     }
@@ -212,7 +209,7 @@ impl Router {
         let requested_at = Instant::now();
         loop {
             let cell = {
-                let mut connections = lock(&self.connections);
+                let mut connections = self.connections.lock();
                 if connections.len() >= limits::ADDRESS_COUNT_MAX {
                     connections.retain(|_, cell| cell.get().is_some_and(|connection| connection.is_alive()));
                 }
@@ -222,7 +219,7 @@ impl Router {
             if connection.is_alive() {
                 return Ok(connection.clone());
             }
-            let mut connections = lock(&self.connections);
+            let mut connections = self.connections.lock();
             if connections.get(address).is_some_and(|current| Arc::ptr_eq(current, &cell)) {
                 connections.remove(address);
             }
@@ -230,7 +227,7 @@ impl Router {
     }
 
     async fn dial(&self, address: &Address, requested_at: Instant) -> Result<Arc<Connection>, Error> {
-        if let Some(failure) = lock(&self.failures).get(address)
+        if let Some(failure) = self.failures.lock().get(address)
             && if is_revoked(&failure.error) { requested_at } else { Instant::now() } < failure.until
         {
             return Err(failure.error.clone());
@@ -246,13 +243,13 @@ impl Router {
         match opened {
             Ok(connection) => {
                 self.watch(&connection);
-                lock(&self.failures).remove(address);
+                self.failures.lock().remove(address);
                 self.batch_limit.set(connection.welcome().batch_limit);
-                *lock(&self.tenant) = connection.welcome().tenant.as_str().into();
+                *self.tenant.lock() = connection.welcome().tenant.as_str().into();
                 Ok(Arc::new(connection))
             }
             Err(error) => {
-                let mut failures = lock(&self.failures);
+                let mut failures = self.failures.lock();
                 if failures.len() >= limits::ADDRESS_COUNT_MAX {
                     failures.clear();
                 }
@@ -264,7 +261,7 @@ impl Router {
                 failure.until = Instant::now();
                 if is_revoked(&error) {
                     // Only the callers that are already waiting share this answer: the token may be restored at any time.
-                    *lock(&self.revoked_at) = Some(address.clone());
+                    *self.revoked_at.lock() = Some(address.clone());
                 } else {
                     failure.until += failure.backoff.doubling(&error);
                 }
@@ -376,7 +373,7 @@ impl Router {
         let start = self.preferred.load(Ordering::Relaxed);
         let in_order = || (0..self.seeds.len()).map(move |step| start.wrapping_add(step) % self.seeds.len());
         let open = {
-            let connections = lock(&self.connections);
+            let connections = self.connections.lock();
             let alive = |cell: &Arc<OnceCell<Arc<Connection>>>| {
                 cell.get().filter(|it| it.is_alive() && !self.is_suspect(it.address())).cloned()
             };
@@ -385,7 +382,7 @@ impl Router {
                 .find_map(alive)
                 .or_else(|| connections.values().find_map(alive))
         };
-        match open.filter(|_| lock(&self.revoked_at).is_none()) {
+        match open.filter(|_| self.revoked_at.lock().is_none()) {
             Some(connection) => Ok(connection),
             None => Box::pin(self.connect_to_any()).await,
         }
@@ -447,7 +444,7 @@ impl Router {
         match target {
             Target::Any => self.any().await,
             Target::Leader { topic, partition } => {
-                let named = lock(&self.topic_slot(topic).leaders).get(partition).cloned();
+                let named = self.topic_slot(topic).leaders.lock().get(partition).cloned();
                 let address = match named {
                     Some(address) => address,
                     None => self.partition(topic, *partition).await?.leader_address,

@@ -4,10 +4,11 @@ use std::{
     collections::VecDeque,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
+use antidote::Mutex;
 use arqon_proto::{limits, wire::ErrorCode};
 use bytes::{Bytes, BytesMut};
 use futures_util::{
@@ -49,7 +50,7 @@ impl AsyncRead for TimedStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        *self.last_read.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.last_read.lock() = Instant::now();
         Poll::Ready(Ok(()))
     }
 }

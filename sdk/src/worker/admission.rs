@@ -1,10 +1,8 @@
 //! Logs which live jobs a worker gets because of its version.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use antidote::Mutex;
 use arqon_proto::wire::{self, LiveJobs};
 
 /// Which live jobs the cluster gives to a worker's version. Clones share their state.
@@ -29,13 +27,13 @@ impl Admission {
     /// The latest change that a partition has reported. Unspecified before the first response, and from older servers.
     #[must_use]
     pub fn live_jobs(&self) -> LiveJobs {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).current
+        self.state.lock().current
     }
 
     pub(super) fn update(&self, topic: &str, partition: u32, response: &wire::Leased) {
         let reported = response.live_jobs();
         let reason = &response.live_jobs_reason;
-        let change = self.state.lock().unwrap_or_else(PoisonError::into_inner).record(partition, reported);
+        let change = self.state.lock().record(partition, reported);
         let Some(before) = change else { return };
         match reported {
             LiveJobs::NotPromoted | LiveJobs::Retired => tracing::warn!("no live jobs from {topic}: {reason}"),

@@ -3,11 +3,9 @@
 //! The leader keeps the rig for a whole lease period after it last heard of the lease. The worker counts from before
 //! it sent its last confirmed renewal, and stops earlier, so two workers never use the rig at once.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use tokio::{task::JoinHandle, time::Instant};
 
 use crate::{
@@ -64,7 +62,7 @@ impl ExclusiveLease {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, LeaseState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn valid_until(&self) -> Option<Instant> {

@@ -1,11 +1,8 @@
 //! Warns of budgets and operator limits that have no effect, because they count only the pulses of an exclusive queue.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::wire;
 use tokio::{runtime::Handle, time::Instant};
 
@@ -30,7 +27,7 @@ struct State {
 
 impl IdleLimits {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the operator's limits, of which 0 means none. Warns if the queue cannot enforce them.
@@ -79,7 +76,7 @@ fn warn_of_unfired_job(topic: &str, limits: &str) {
 }
 
 fn warn_once(warning: String) {
-    let is_new = LOGGED.lock().unwrap_or_else(PoisonError::into_inner).insert(warning.clone());
+    let is_new = LOGGED.lock().insert(warning.clone());
     if is_new {
         tracing::warn!("{warning}");
     }

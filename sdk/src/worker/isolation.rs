@@ -6,10 +6,11 @@
 //! jobs go on: a handler may be waiting for one of them.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
 };
 
+use antidote::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// The suspects of one worker.
@@ -79,12 +80,12 @@ impl Isolation {
 
     /// Waits until no other worker of the client runs a suspect. The slot is released when this worker's suspect has ended.
     pub(crate) async fn take_client_slot(&self) {
-        if self.permit.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
+        if self.permit.lock().is_none() {
             self.set_permit(self.client_slot.clone().acquire_owned().await.ok());
         }
     }
 
     fn set_permit(&self, permit: Option<OwnedSemaphorePermit>) {
-        *self.permit.lock().unwrap_or_else(PoisonError::into_inner) = permit;
+        *self.permit.lock() = permit;
     }
 }

@@ -3,12 +3,13 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU8, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::wire::{self, LeaseRef, frame::Body};
 use futures_util::future::join_all;
 use tokio::{
@@ -306,19 +307,19 @@ struct RenewalBatch {
 
 impl Leases {
     pub(crate) fn add(&self, grant: &Arc<Grant>) {
-        let mut grants = self.grants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut grants = self.grants.lock();
         if grants.len() == grants.capacity() {
             grants.retain(|grant| grant.strong_count() > 0);
         }
         grants.push(Arc::downgrade(grant));
         drop(grants);
         if grant.tracks_starts {
-            self.unreported.lock().unwrap_or_else(PoisonError::into_inner).push(grant.clone());
+            self.unreported.lock().push(grant.clone());
         }
     }
 
     fn grants(&self) -> Vec<Arc<Grant>> {
-        self.grants.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
+        self.grants.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Whether the application is running a job; with `only_suspects`, a suspect.
@@ -343,7 +344,7 @@ impl Leases {
     /// All active leases, by partition and queue.
     fn active(&self) -> HashMap<QueuePartition, RenewalBatch> {
         let mut out: HashMap<_, RenewalBatch> = HashMap::new();
-        let grants = self.grants.lock().unwrap_or_else(PoisonError::into_inner);
+        let grants = self.grants.lock();
         for grant in grants.iter().filter_map(Weak::upgrade) {
             let batch = out.entry(grant.queue_partition.clone()).or_default();
             for (lease, is_unstarted) in grant.active() {
@@ -368,7 +369,7 @@ impl Leases {
 
     /// Ends every active lease and returns them, grouped by queue partition.
     pub(crate) fn end_all(&self) -> Vec<(QueuePartition, Vec<LeaseRef>)> {
-        let grants = std::mem::take(&mut *self.grants.lock().unwrap_or_else(PoisonError::into_inner));
+        let grants = std::mem::take(&mut *self.grants.lock());
         let ended =
             grants.iter().filter_map(Weak::upgrade).map(|grant| (grant.queue_partition.clone(), grant.end_active()));
         ended.filter(|(_, leases)| !leases.is_empty()).collect()
@@ -390,7 +391,7 @@ impl Leases {
             starts.entry(grant.queue_partition.clone()).or_default().push((grant.clone(), index));
         }
         let mut batch: HashMap<_, RenewalBatch> = HashMap::new();
-        let unreported = std::mem::take(&mut *self.unreported.lock().unwrap_or_else(PoisonError::into_inner));
+        let unreported = std::mem::take(&mut *self.unreported.lock());
         for grant in unreported {
             let held: Vec<_> = grant.unreported().collect();
             if !held.is_empty() {

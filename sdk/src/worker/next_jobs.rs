@@ -5,12 +5,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{WorkRequestId, wire};
 use bytes::Bytes;
 use tokio::{
@@ -59,13 +60,9 @@ impl NextJobs {
         Self { slots, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records which partitions wait for a slot.
     pub(super) fn set_waiting(&self, partition_count: usize, mut waiting: impl Iterator<Item = u32>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.partition_count = partition_count;
         state.allowed = match waiting.next() {
             None => Allowed::All,
@@ -75,12 +72,12 @@ impl NextJobs {
     }
 
     pub(super) fn close(&self) {
-        self.state().allowed = Allowed::None;
+        self.state.lock().allowed = Allowed::None;
     }
 
     /// Records how long a request waited for its jobs; `None` if it got none.
     pub(super) fn record_wait(&self, wait: Option<Duration>) {
-        let count = &mut self.state().quick_count;
+        let count = &mut self.state.lock().quick_count;
         let is_quick = wait.is_some_and(|wait| wait <= WAIT);
         *count = if is_quick { QUICK_COUNT_MAX.min(*count + 1) } else { count.saturating_sub(2) };
     }
@@ -93,7 +90,7 @@ impl Shared {
         let slots = &self.next_jobs.slots;
         let is_wanted =
             self.leases.is_awaited.load(SeqCst) && !self.isolation.is_active() && slots.count() <= slots.wanted();
-        let state = self.next_jobs.state();
+        let state = self.next_jobs.state.lock();
         let is_allowed = [Allowed::All, Allowed::Only(partition)].contains(&state.allowed)
             && state.quick_count >= QUICK_COUNT_MIN
             && state.suspended_until.is_none_or(|until| until <= Instant::now());
@@ -148,7 +145,7 @@ impl Successors {
         if missing_count == 0 {
             return shared.deliver(partition, count, response);
         }
-        shared.next_jobs.state().suspended_until = Some(Instant::now() + SUSPENSION_TIME);
+        shared.next_jobs.state.lock().suspended_until = Some(Instant::now() + SUSPENSION_TIME);
         shared.abandon(partition, request);
         shared.slots.add_permits(count - missing_count);
     }

@@ -3,12 +3,9 @@
 //! A result is encoded straight into the open batch of its partition, and all jobs of a batch wait for one reply. Results
 //! that become ready while requests are in flight are sent together, because each request is a separate log entry.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{BatchBuilder, RecordParts, limits::WORK_JOB_COUNT_MAX, wire};
 use bytes::Bytes;
 use tokio::{
@@ -144,10 +141,6 @@ struct State {
 }
 
 impl ResultQueue {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a validated record.
     ///
     /// # Errors
@@ -159,7 +152,7 @@ impl ResultQueue {
         record: &RecordParts<'_>,
         completion: Completion,
     ) -> Result<QueuedResult, Error> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.is_closed {
             return Err(Error::Closed);
         }
@@ -192,7 +185,7 @@ impl ResultQueue {
     /// Takes the batches that may be sent now.
     pub(super) fn take_ready(&self) -> Vec<ReadyBatch> {
         let now = Instant::now();
-        let lanes = &mut self.state().lanes;
+        let lanes = &mut self.state.lock().lanes;
         let ready = lanes.iter_mut().flat_map(|lane| std::iter::from_fn(move || lane.next(now))).collect();
         lanes.retain(|lane| lane.in_flight > 0);
         ready
@@ -200,31 +193,31 @@ impl ResultQueue {
 
     /// When a waiting batch must be sent at the latest.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.state().lanes.iter().filter_map(|lane| Some(lane.waiting.front()?.0)).min()
+        self.state.lock().lanes.iter().filter_map(|lane| Some(lane.waiting.front()?.0)).min()
     }
 
     /// Records that a batch is no longer in flight.
     pub(super) fn finish(&self, key: &Arc<BatchKey>) {
-        if let Some(lane) = self.state().lanes.iter_mut().find(|lane| Arc::ptr_eq(&lane.key, key)) {
+        if let Some(lane) = self.state.lock().lanes.iter_mut().find(|lane| Arc::ptr_eq(&lane.key, key)) {
             lane.in_flight -= 1;
         }
     }
 
     /// Refuses further results.
     pub(super) fn close(&self) {
-        self.state().is_closed = true;
+        self.state.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     /// Also fails the results that are waiting.
     pub(super) fn abort(&self) {
         let closed = State { lanes: Vec::new(), is_closed: true };
-        let _waiting = std::mem::replace(&mut *self.state(), closed);
+        let _waiting = std::mem::replace(&mut *self.state.lock(), closed);
     }
 
     /// Whether it is closed, and all results have been written.
     pub(super) fn is_finished(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.is_closed && state.lanes.is_empty()
     }
 }

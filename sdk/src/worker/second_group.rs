@@ -1,6 +1,6 @@
 //! Warns when a worker adds another group to a queue, which may be an accident.
 
-use std::sync::{Mutex, PoisonError};
+use antidote::Mutex;
 
 /// The group of a worker that names none.
 pub(crate) const DEFAULT_GROUP: &str = "default";
@@ -37,7 +37,7 @@ impl SecondGroup {
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         change(&mut state);
         if let Some(warning) = state.take_warning(&self.topic, &self.group) {
             tracing::warn!("{warning}");

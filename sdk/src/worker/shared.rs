@@ -2,10 +2,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::wire::{self, WorkReplays};
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -83,7 +84,7 @@ impl Drop for Shared {
 impl Shared {
     /// See [`WorkerOptions::request`].
     pub(super) fn request(&self) -> wire::Work {
-        let labels = self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let labels = self.labels.lock().clone();
         wire::Work { schemas: self.schemas.clone(), ..self.options.request(&self.queue.topic, labels) }
     }
 

@@ -4,10 +4,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use antidote::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A tenant counts as active for this long after it has asked for a permit.
@@ -51,7 +52,7 @@ impl CpuShares {
     /// The tenant's own permits, and whether it is the only active one.
     fn permits_of(&self, tenant: &str) -> (Arc<Semaphore>, bool) {
         let now = Instant::now();
-        let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.tenants.lock();
         tenants.retain(|_, known| Arc::strong_count(&known.permits) > 1 || now < known.asked_at + ACTIVE_TIME);
         let new = || Tenant { permits: Arc::new(Semaphore::new(self.permit_count)), asked_at: now };
         let known = tenants.entry(tenant.to_owned()).or_insert_with(new);

@@ -1,10 +1,11 @@
 //! The shared Wasmtime engine, and the fuel, time and memory limits of each guest.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{LazyLock, OnceLock};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use antidote::Mutex;
 use arqon_proto::PolicyError;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
@@ -174,7 +175,7 @@ fn clock() -> Result<&'static Thread, PolicyError> {
     if let Some(clock) = CLOCK.get() {
         return Ok(clock);
     }
-    let _starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _starting = STARTING.lock();
     if let Some(clock) = CLOCK.get() {
         return Ok(clock);
     }

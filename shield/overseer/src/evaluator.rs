@@ -2,10 +2,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use antidote::Mutex;
 use arqon_proto::{
     Batch, BatchVerdict, PolicyError, policy_fingerprint, unpack_module,
     wire::{PolicyInput, PolicyState},
@@ -65,7 +66,7 @@ impl CachedPolicy {
     }
 
     async fn load(&self, state: &Arc<PolicyState>) -> Result<Policy, PolicyError> {
-        let failure = || self.load_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let failure = || self.load_failure.lock();
         let loaded = self.policy.get_or_try_init(|| async {
             let recent = failure().clone().filter(|(at, _)| at.elapsed() < RELOAD_DELAY);
             if let Some((_, error)) = recent {
@@ -80,12 +81,12 @@ impl CachedPolicy {
     }
 
     fn has_been_paused(&self) -> bool {
-        self.paused_until.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.paused_until.lock().is_some()
     }
 
     /// The end of the policy's latest pause, if that is after `moment`.
     fn paused_after(&self, moment: Instant) -> Option<Instant> {
-        let until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = *self.paused_until.lock();
         until.filter(|until| *until > moment)
     }
 }
@@ -120,7 +121,7 @@ impl Evaluator {
 
     /// Compiles a policy before its first batch, unless that would evict another.
     pub async fn preload(&self, state: Arc<PolicyState>) {
-        if self.cache.lock().unwrap_or_else(PoisonError::into_inner).len() < CACHED_COUNT_MAX {
+        if self.cache.lock().len() < CACHED_COUNT_MAX {
             // The first evaluation tries again, and reports a failure to its producer.
             let _loaded = self.check(state).await;
         }
@@ -139,14 +140,14 @@ impl Evaluator {
     /// Logs a failure of the engine, and frees what memory it can for the retry.
     fn handle_failure(&self, cached: &CachedPolicy, state: &PolicyState, reason: &str) {
         {
-            let mut logged_at = cached.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut logged_at = cached.logged_at.lock();
             if logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
                 return;
             }
             *logged_at = Some(Instant::now());
         }
         tracing::error!(tenant = state.tenant, policy = state.name, reason, "the policy engine failed");
-        let policies: Vec<_> = self.cache.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        let policies: Vec<_> = self.cache.lock().values().cloned().collect();
         policies.iter().filter_map(|cached| cached.policy.get()).for_each(Policy::drop_idle_instances);
     }
 
@@ -183,7 +184,7 @@ impl Evaluator {
             let (outcome, wasted) = evaluate_batch(&policy, &state, &topic, &batch);
             if !wasted.is_zero() {
                 let until = Instant::now() + wasted * PAUSE_FACTOR;
-                *cached.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+                *cached.paused_until.lock() = Some(until);
             }
             drop(permit);
             outcome
@@ -197,10 +198,9 @@ impl Evaluator {
     fn cached(&self, state: &PolicyState) -> Arc<CachedPolicy> {
         // Tenants that use the same module must not share instances.
         let key = format!("{}/{}", state.tenant, policy_fingerprint(state));
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if cache.len() >= CACHED_COUNT_MAX && !cache.contains_key(&key) {
-            let requested_at =
-                |cached: &Arc<CachedPolicy>| *cached.requested_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let requested_at = |cached: &Arc<CachedPolicy>| *cached.requested_at.lock();
             if let Some(oldest) =
                 cache.iter().min_by_key(|(_, cached)| requested_at(cached)).map(|(key, _)| key.clone())
             {
@@ -208,7 +208,7 @@ impl Evaluator {
             }
         }
         let cached = cache.entry(key).or_default().clone();
-        *cached.requested_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *cached.requested_at.lock() = Some(Instant::now());
         cached
     }
 

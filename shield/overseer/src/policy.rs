@@ -1,11 +1,11 @@
 //! A policy is compiled once and can then be evaluated from many threads.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use antidote::Mutex;
 use arqon_proto::PolicyError;
 use arqon_proto::limits::{LARGE_RECORD_PAYLOAD_SIZE_MAX, PAYLOAD_SIZE_MAX};
 use ring::digest::{SHA256, digest};
@@ -149,7 +149,7 @@ impl Policy {
     /// Frees the instances that are kept for later events.
     pub(crate) fn drop_idle_instances(&self) {
         if let Guest::Opa { idle_pool, .. } = &self.0.guest {
-            idle_pool.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            idle_pool.lock().clear();
         }
     }
 
@@ -200,14 +200,14 @@ impl std::fmt::Debug for Policy {
 }
 
 fn acquire(idle_pool: &Mutex<Vec<(String, opa::Guest)>>, tenant: &str) -> Option<opa::Guest> {
-    let mut idle_pool = idle_pool.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut idle_pool = idle_pool.lock();
     let index = idle_pool.iter().rposition(|(owner, _)| owner == tenant)?;
     Some(idle_pool.remove(index).1)
 }
 
 /// Returns an instance to the idle pool, evicting the oldest if the pool is full.
 fn release(idle_pool: &Mutex<Vec<(String, opa::Guest)>>, tenant: &str, guest: opa::Guest) {
-    let mut idle_pool = idle_pool.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut idle_pool = idle_pool.lock();
     let oldest = (idle_pool.len() >= IDLE_COUNT_MAX).then(|| idle_pool.remove(0));
     idle_pool.push((tenant.to_owned(), guest));
     drop(idle_pool);
@@ -241,11 +241,7 @@ impl Inner {
                 .to_owned()
                 .into());
         };
-        let mut hash = String::with_capacity(64);
-        for byte in digest(&SHA256, bytes).as_ref() {
-            // Writing to a string cannot fail.
-            let _ = write!(hash, "{byte:02x}");
-        }
+        let hash = hex::encode(digest(&SHA256, bytes));
         Ok(Self { hash, input, limits, guest })
     }
 }

@@ -6,11 +6,9 @@
 //! | `true` | `subscribe` on the jobs topic and `publish` on the results topic |
 //! | `false` | `subscribe` on the jobs topic; subjects without `publish` on the results topic are logged |
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError, RwLock},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
+use antidote::{Mutex, RwLock};
 use arqon_proto::{Need, Needs, Session, TopicClass, Verb, wire};
 use arqon_spine_cluster::{identity::Identity, routing::Router};
 use arqon_spine_core::error::{Error, ErrorKind, error};
@@ -46,12 +44,12 @@ impl Credentials {
     }
 
     pub fn session(&self) -> Arc<Session> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     pub fn renew(&self, session: Session) {
-        *self.previous.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.session());
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(session);
+        *self.previous.lock() = Some(self.session());
+        *self.current.write() = Arc::new(session);
     }
 }
 
@@ -62,7 +60,7 @@ pub(super) struct LoggedSubjects(Mutex<BTreeSet<(String, String)>>);
 impl LoggedSubjects {
     /// Records the subject and returns the number logged so far; `None` if already logged or the limit is reached.
     pub(super) fn first_use(&self, session: &Session) -> Option<usize> {
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         let is_new =
             logged.len() < LOGGED_COUNT_MAX && logged.insert((session.tenant.clone(), session.subject.clone()));
         is_new.then_some(logged.len())
@@ -155,7 +153,7 @@ impl WorkerAccess {
     ) -> Result<Arc<Session>, Error> {
         let session = credentials.session();
         self.authorize_worker(&session, request).or_else(|denied| {
-            let previous = credentials.previous.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let previous = credentials.previous.lock().clone();
             let previous = previous.filter(|previous| self.identity.is_valid(previous));
             previous.and_then(|previous| self.authorize_worker(&previous, request).ok()).ok_or(denied)
         })?;

@@ -11,11 +11,12 @@ use arqon_spine_partition::{Operator, Partition, PollKind, WorkReply};
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
+use antidote::Mutex;
 use arqon_proto::{GroupId, Session, wire};
 
 use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize, pipelines::PipelineReader};
@@ -41,7 +42,7 @@ impl WorkerConnection {
 
     /// Notifies the queues that the client has disconnected.
     pub fn close(&self) {
-        let partitions = std::mem::take(&mut *self.reported_to.lock().unwrap_or_else(PoisonError::into_inner));
+        let partitions = std::mem::take(&mut *self.reported_to.lock());
         partitions.into_values().for_each(|partition| partition.disconnected(self.id));
     }
 }
@@ -201,7 +202,7 @@ impl JobApi {
         let session = self.access.authorize_settlement(credentials, &request)?;
         let partition = self.router.partition(&session, &request.topic, request.partition)?;
         if !request.unstarted.is_empty() {
-            let mut reported_to = connection.reported_to.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reported_to = connection.reported_to.lock();
             reported_to.entry(partition.group_id()).or_insert_with(|| partition.clone());
         }
         partition.renew(request, connection.id).await

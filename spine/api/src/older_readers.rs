@@ -5,10 +5,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{
     Need, Session, parse_retry_id,
     wire::{self, frame::Body, list_offsets::At},
@@ -59,10 +60,6 @@ impl OlderReader {
         Self { is_cli, history: Mutex::default() }
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A worker reads the first run of a retry with a consumer, and a producer an existing follow-up.
     pub fn record_response(&self, response: &Body) {
         let prompts = match response {
@@ -72,7 +69,7 @@ impl OlderReader {
             _ => false,
         };
         if prompts {
-            self.history().prompted_at = Some(Instant::now());
+            self.history.lock().prompted_at = Some(Instant::now());
         }
     }
 
@@ -81,7 +78,7 @@ impl OlderReader {
         if !self.is_cli || poll.jobs_max == 0 {
             return Ok(());
         }
-        let mut history = self.history();
+        let mut history = self.history.lock();
         let partition_count = queue.key_partition_count();
         let worker = || CliWorker { group: poll.group.clone(), replays: poll.replays(), partition_count };
         history.workers.entry(queue.id).or_insert_with(worker);
@@ -150,12 +147,12 @@ impl TopicApi {
             return Ok(None);
         }
         let asks_end = matches!(request, Body::ListOffsets(wire::ListOffsets { at: Some(At::Latest(_)), .. }));
-        let worker = reader.history().workers.get(&queue.id).filter(|_| asks_end).cloned();
+        let worker = reader.history.lock().workers.get(&queue.id).filter(|_| asks_end).cloned();
         if let Some(worker) = worker {
             return self.check_drained(&queue, reader, &worker).await.map(|()| None);
         }
         let Err(refusal) = self.check_no_hidden_jobs(session, &queue).await else { return Ok(None) };
-        let is_prompted = reader.history().prompted_at.is_some_and(|at| at.elapsed() < LOOK_UP_DELAY_MAX);
+        let is_prompted = reader.history.lock().prompted_at.is_some_and(|at| at.elapsed() < LOOK_UP_DELAY_MAX);
         match request {
             // With the true end, a consumer that starts there would succeed without a fetch.
             Body::ListOffsets(it) if asks_end && is_prompted && !it.topic_id.is_empty() => {
@@ -191,7 +188,7 @@ impl TopicApi {
         let is_ready = has_replay || counts.iter().any(|(ready, _)| *ready > 0);
         // Once the keys are spread, the worker finds the partitions by itself.
         if is_ready && !is_running && !queue.added_partitions().is_empty() {
-            reader.history().stop = Some(refusal.clone());
+            reader.history.lock().stop = Some(refusal.clone());
         }
         Err(refusal)
     }

@@ -15,11 +15,9 @@ pub mod read;
 mod record;
 mod writer;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{
     Session,
     wire::{Canary, EndDrainCommand, frame::Body},
@@ -169,7 +167,7 @@ impl AuditLog {
     }
 
     fn budgets(&self) -> MutexGuard<'_, Budgets> {
-        self.budgets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.budgets.lock()
     }
 
     /// Returns whether the record was stored within `wait`.

@@ -14,12 +14,9 @@ mod check;
 mod round;
 mod topic_restores;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_archive::{Archive, upkeep};
 use arqon_proto::{
     Feature,
@@ -141,7 +138,7 @@ impl Backups {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<BackupStatus>> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 
     /// Stores the problem of `result`, and logs it if it is new.

@@ -14,12 +14,9 @@ mod seen;
 
 pub use providers::KeyFetcher;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{NodeId, Session, TokenError, Verifier, wire};
 use arqon_spine_core::peer::{call_all, requests::GetIdentity};
 use arqon_spine_metadata::MetadataGroup;
@@ -70,7 +67,7 @@ impl Identity {
 
     /// Whether this node has lately accepted a token that `revocation` names.
     pub fn has_seen(&self, revocation: &wire::Revocation) -> bool {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).has(revocation)
+        self.seen.lock().has(revocation)
     }
 
     /// Subscribes to the current verifier and its updates.
@@ -99,7 +96,7 @@ impl Identity {
             let _ = timeout(KEY_FETCH_TIMEOUT, current.wait_for(has_key)).await;
             verified = current.borrow().verify(token, self.health.clock.now_seconds());
         }
-        verified.inspect(|session| self.seen.lock().unwrap_or_else(PoisonError::into_inner).record(session))
+        verified.inspect(|session| self.seen.lock().record(session))
     }
 
     /// Resolves when an authenticated client's latest token is revoked.

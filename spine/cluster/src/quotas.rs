@@ -8,12 +8,13 @@ mod metrics;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{GroupId, NodeId, Session, wire};
 use arqon_spine_core::{
     error::Error,
@@ -22,7 +23,7 @@ use arqon_spine_core::{
         requests::GetUsage,
         usage::{NodeUsage, UsageReport, UsageRequest},
     },
-    tenants::{ClientQuota, Tenant, lock},
+    tenants::{ClientQuota, Tenant},
 };
 use arqon_spine_metadata::{MetadataGroup, MetadataState};
 use futures_util::future::join;
@@ -72,7 +73,7 @@ impl Quotas {
     }
 
     pub fn tenant(&self, name: &str) -> Arc<Tenant> {
-        let mut tenants = lock(&self.tenants);
+        let mut tenants = self.tenants.lock();
         if let Some(tenant) = tenants.get(name) {
             return tenant.clone();
         }
@@ -91,7 +92,7 @@ impl Quotas {
         if session.is_shield() {
             return Ok(ClientQuota::uncounted(tenant));
         }
-        if lock(&tenant.connections).is_near_limit(client_id) {
+        if tenant.connections.lock().is_near_limit(client_id) {
             self.next_round().await;
         }
         ClientQuota::connect(tenant, self.node, client_id)
@@ -131,11 +132,11 @@ impl Quotas {
     }
 
     fn known_tenants(&self) -> Vec<Arc<Tenant>> {
-        lock(&self.tenants).values().cloned().collect()
+        self.tenants.lock().values().cloned().collect()
     }
 
     fn limited_tenants(&self) -> Vec<Arc<Tenant>> {
-        lock(&self.tenants).values().filter(|tenant| tenant.has_quota()).cloned().collect()
+        self.tenants.lock().values().filter(|tenant| tenant.has_quota()).cloned().collect()
     }
 
     fn stored_bytes(&self, state: &MetadataState, tenant: &str) -> u64 {
@@ -175,7 +176,7 @@ impl Quotas {
             }
         }
         let is_active = |tenant: &Arc<Tenant>| Arc::strong_count(tenant) > 1 || tenant.writes.rates() != [0; 2];
-        lock(&self.tenants).retain(|_, tenant| tenant.has_quota() || is_active(tenant));
+        self.tenants.lock().retain(|_, tenant| tenant.has_quota() || is_active(tenant));
     }
 
     /// Runs one round, and returns the time until the next.
@@ -209,12 +210,12 @@ impl Quotas {
         }
         let published = self.metadata.published();
         let usage = |name: String| {
-            let known = lock(&self.tenants).get(&name).cloned();
+            let known = self.tenants.lock().get(&name).cloned();
             let own = known.map(|tenant| tenant.own_usage()).unwrap_or_default();
             NodeUsage { stored_bytes: self.stored_bytes(&published.state, &name), tenant: name, ..own }
         };
         let names = if request.all {
-            let connected = self.known_tenants().into_iter().filter(|tenant| !lock(&tenant.connections).is_empty());
+            let connected = self.known_tenants().into_iter().filter(|tenant| !tenant.connections.lock().is_empty());
             published.state.tenants().into_iter().chain(connected.map(|tenant| tenant.name.clone())).collect()
         } else {
             BTreeSet::from([request.tenant.clone()])

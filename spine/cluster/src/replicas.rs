@@ -21,10 +21,11 @@ mod survivors;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard, RwLock};
 use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, PartitionId, ReplicaId, wire};
 use arqon_raft::{DamageSummary, GroupSpec, Host, OpenError, Seeding, panic_message};
 use arqon_spine_core::{capacity::Capacity, peer::status::LostReplica};
@@ -149,7 +150,7 @@ impl Replicas {
             metrics,
             capacity,
             configured: Follower::default(),
-            local: RwLock::default(),
+            local: RwLock::new(Default::default()),
             reconciling: tokio::sync::Mutex::default(),
             placed: Mutex::new(placed),
         }
@@ -157,7 +158,7 @@ impl Replicas {
 
     /// The local replicas that are quarantined.
     pub fn quarantined(&self) -> Vec<LostReplica> {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         // An open replica may have been quarantined since it was opened.
         let untrusted: HashSet<GroupId> = self.host.quarantined().into_iter().map(|(group, _)| group).collect();
         let lost = local.iter().filter(|(group, local)| match local {
@@ -172,36 +173,36 @@ impl Replicas {
 
     /// Replicas here that a panic has stopped, each with the reason.
     pub(crate) fn halted(&self) -> BTreeMap<GroupId, String> {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         local.iter().filter_map(|(group, local)| Some((*group, local.halted()?))).collect()
     }
 
     /// Whether some replica here is closed or halted.
     pub(crate) fn has_idle(&self) -> bool {
-        self.local.read().unwrap_or_else(PoisonError::into_inner).values().any(|local| local.running().is_none())
+        self.local.read().values().any(|local| local.running().is_none())
     }
 
     /// Whether a disk failure has stopped some replica here.
     pub(crate) fn has_stopped(&self) -> bool {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         let mut groups = local.values().filter_map(LocalReplicaState::running).map(Partition::group);
         groups.any(|group| group.stopped().is_some())
     }
 
     /// Whether the limits of the process keep some replica closed.
     pub(crate) fn is_over_limit(&self) -> bool {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         local.values().any(|local| matches!(local, LocalReplicaState::OverLimit { .. }))
     }
 
     /// The replica of `group` here, if it is open and not halted.
     pub fn get(&self, group: GroupId) -> Option<Partition> {
-        self.local.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.running().cloned()
+        self.local.read().get(&group)?.running().cloned()
     }
 
     /// All that are open and not halted.
     pub fn open(&self) -> Vec<Partition> {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         let mut open: Vec<_> = local.values().filter_map(LocalReplicaState::running).cloned().collect();
         open.sort_by_cached_key(|partition| partition.group_id().0);
         open
@@ -215,7 +216,7 @@ impl Replicas {
 
     /// The groups whose replica here is closed or has stopped.
     pub(crate) fn stopped(&self) -> impl Iterator<Item = u64> + use<> {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         let works = |local: &LocalReplicaState| local.running().is_some_and(|it| it.group().stopped().is_none());
         let stopped = Vec::from_iter(local.iter().filter(|(_, local)| !works(local)).map(|(group, _)| group.0));
         stopped.into_iter().chain(self.host.quarantined().into_iter().map(|(group, _)| group.0))
@@ -259,7 +260,7 @@ impl Replicas {
 
     /// As [`Self::problems`], without the replicas of `groups` and those that wait for a seed.
     pub(crate) fn problems_except(&self, groups: &[GroupId]) -> Vec<String> {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         let untrusted: HashMap<GroupId, String> = self.host.quarantined().into_iter().collect();
         let mut problems: Vec<_> = local
             .iter()
@@ -302,7 +303,7 @@ impl Replicas {
     }
 
     fn all_placed(&self, state: &MetadataState, predicate: impl Fn(Option<&LocalReplicaState>) -> bool) -> bool {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         let mut placements = state.topics().flat_map(|topic| &topic.partitions);
         placements.all(|at| replica_on(at, self.node.0).is_none() || predicate(local.get(&GroupId(at.group))))
     }
@@ -407,12 +408,12 @@ impl Replicas {
 
     /// Whether the local replica of `group` is quarantined.
     pub(crate) fn is_quarantined(&self, group: GroupId) -> bool {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         matches!(local.get(&group), Some(LocalReplicaState::Failed { quarantined: true, .. }))
     }
 
     fn retry_wanted(&self) -> bool {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         local.values().any(|local| matches!(local, LocalReplicaState::Failed { quarantined: false, .. }))
     }
 
@@ -433,7 +434,7 @@ impl Replicas {
         }
         self.capacity.set_replica_count(wanted.len() as u64);
         {
-            let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+            let local = self.local.read();
             wanted.retain(|group, wanted| match local.get(group) {
                 Some(LocalReplicaState::Open(partition)) => {
                     partition.configure(&wanted.partition_spec);
@@ -477,7 +478,7 @@ impl Replicas {
         if wanted.is_empty() {
             return;
         }
-        let mut local = self.local.write().unwrap_or_else(PoisonError::into_inner);
+        let mut local = self.local.write();
         let open_count = local.values().filter(|local| matches!(local, LocalReplicaState::Open(_))).count();
         let fitting_count = self.capacity.open_count_max().saturating_sub(open_count).min(wanted.len());
         for AssignedReplica { spec, .. } in wanted.drain(fitting_count..) {
@@ -486,7 +487,7 @@ impl Replicas {
     }
 
     fn lock_placed(&self) -> MutexGuard<'_, Option<ReplicaId>> {
-        self.placed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.placed.lock()
     }
 
     async fn open_one(&self, wanted: AssignedReplica, caught_up: bool, services: Arc<dyn Services>) {
@@ -497,7 +498,7 @@ impl Replicas {
         let may_create = spec.may_create;
         let seeding = LocalReplicaState::Seeding { replica, problem: None };
         if may_create && matches!(spec.seed, Seeding::Required) && !self.store.has_log(group, replica).unwrap_or(true) {
-            self.local.write().unwrap_or_else(PoisonError::into_inner).insert(group, seeding);
+            self.local.write().insert(group, seeding);
             return;
         }
         let opened = Partition::open(&self.host, spec, partition_spec, partition, services, self.metrics.clone());
@@ -521,14 +522,14 @@ impl Replicas {
                 LocalReplicaState::Failed { replica, reason, quarantined }
             }
         };
-        self.local.write().unwrap_or_else(PoisonError::into_inner).insert(group, local);
+        self.local.write().insert(group, local);
     }
 
     async fn remove_unwanted(&self, state: &MetadataState, wanted: &HashMap<GroupId, AssignedReplica>) {
         let is_placed =
             |group: GroupId, replica| wanted.get(&group).is_some_and(|wanted| wanted.spec.replica == replica);
         let gone: Vec<(GroupId, LocalReplicaState)> = {
-            let mut local = self.local.write().unwrap_or_else(PoisonError::into_inner);
+            let mut local = self.local.write();
             local
                 .extract_if(|group, local| group.0 < state.next_group() && !is_placed(*group, local.replica()))
                 .collect()
@@ -562,7 +563,7 @@ impl Replicas {
     /// Stops the tasks of all partitions; their groups stop with the host.
     pub async fn shutdown(&self) {
         let mut open = Vec::new();
-        for local in self.local.read().unwrap_or_else(PoisonError::into_inner).values() {
+        for local in self.local.read().values() {
             if let LocalReplicaState::Open(partition) = local {
                 open.push(partition.clone());
             }
@@ -571,7 +572,7 @@ impl Replicas {
         stream::iter(open)
             .for_each_concurrent(OPEN_COUNT_MAX, |partition| async move { partition.shutdown().await })
             .await;
-        self.local.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.local.write().clear();
     }
 }
 

@@ -19,12 +19,13 @@ mod steps;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, SYSTEM_TENANT, Session, TokenError, wire};
 use arqon_raft::Host;
 use arqon_spine_core::{
@@ -180,7 +181,7 @@ impl Router {
     }
 
     fn remote_leader(&self, group: GroupId) -> Option<NodeId> {
-        let leader = self.remote_leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
+        let leader = self.remote_leaders.lock().get(&group).copied();
         if !leader.is_some_and(|leader| self.host.peer_reachable(leader)) {
             self.remote_leaders_stale.notify_one();
         }
@@ -188,17 +189,17 @@ impl Router {
     }
 
     pub fn record_shutdown(&self, node: NodeId) {
-        self.shutdowns.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Instant::now());
+        self.shutdowns.lock().insert(node, Instant::now());
     }
 
     /// Whether `node` has announced that it is shutting down.
     pub(crate) fn is_shutting_down(&self, node: NodeId) -> bool {
-        let shutdowns = self.shutdowns.lock().unwrap_or_else(PoisonError::into_inner);
+        let shutdowns = self.shutdowns.lock();
         shutdowns.get(&node).is_some_and(|at| at.elapsed() < SHUTDOWN_NOTICE_LIFETIME)
     }
 
     pub(crate) fn set_remote_leaders(&self, leaders: HashMap<GroupId, NodeId>) {
-        *self.remote_leaders.lock().unwrap_or_else(PoisonError::into_inner) = leaders;
+        *self.remote_leaders.lock() = leaders;
     }
 
     /// The cluster's nodes, ordered by id.

@@ -1,10 +1,11 @@
 //! This node's access to the cluster's archive: the store, and the limits that all partitions share.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_archive::{
     Archive, BackupKey, Cache, Connector, Error as ArchiveError, ErrorKind as ArchiveErrorKind, Reader,
 };
@@ -65,12 +66,12 @@ impl NodeArchive {
 
     /// The archive, which falls back on the sources of the last call of [`Self::set_sources`].
     pub fn archive(&self) -> Archive {
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.opened.lock().0.clone()
     }
 
     /// Follows [`wire::ClusterArchive::sources`].
     pub fn set_sources(&self, sources: &[String]) -> Result<(), ArchiveError> {
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.opened.lock();
         if opened.1 != sources {
             *opened = (opened.0.with_sources(&*self.connector, sources)?, sources.to_vec());
         }
@@ -84,10 +85,10 @@ impl NodeArchive {
     /// The archive, if it belongs to the cluster whose archive has this id.
     pub async fn writable(&self, id: u64) -> Result<Archive, ArchiveError> {
         let archive = self.archive();
-        let checked = *self.owner.lock().unwrap_or_else(PoisonError::into_inner);
+        let checked = *self.owner.lock();
         if checked.is_none_or(|(owner, at)| owner != id || at.elapsed() >= OWNER_CHECK_LIFETIME) {
             archive.check_owner(id).await?;
-            *self.owner.lock().unwrap_or_else(PoisonError::into_inner) = Some((id, Instant::now()));
+            *self.owner.lock() = Some((id, Instant::now()));
         }
         Ok(archive)
     }

@@ -13,11 +13,9 @@ mod registry;
 mod tests;
 mod validation;
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{
     Batch, DecodeError, Session, limits,
     operator::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA, ROSTER_HEADER, ROSTER_SCHEMA},
@@ -125,7 +123,7 @@ pub struct Observation {
 
 impl Operators {
     fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Applies one batch of the operator topic. Malformed records are skipped; the leader rejects them, so none

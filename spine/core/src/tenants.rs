@@ -12,16 +12,9 @@ mod jobs;
 mod tenant;
 mod writes;
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 pub use self::{client::ClientQuota, jobs::QueueSlots, tenant::Tenant, writes::Charge};
 
 /// A node's report no longer counts after this time. By then other nodes have taken over its partitions and clients.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -17,8 +17,9 @@ mod export;
 mod otlp;
 mod span;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use antidote::Mutex;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tokio::sync::mpsc;
 
@@ -83,14 +84,14 @@ impl Tracer {
 
     /// Starts exporting. Only the first call has an effect.
     pub fn start(&self, exporter: Arc<dyn SpanExporter>) {
-        if let Some(export) = self.unstarted.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            *self.exporting.lock().unwrap_or_else(PoisonError::into_inner) = Some(export.start(exporter));
+        if let Some(export) = self.unstarted.lock().take() {
+            *self.exporting.lock() = Some(export.start(exporter));
         }
     }
 
     /// Exports the buffered spans, with a timeout, and stops.
     pub async fn flush(&self) {
-        let exporting = self.exporting.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let exporting = self.exporting.lock().take();
         if let Some(exporting) = exporting {
             exporting.finish().await;
         }

@@ -4,12 +4,9 @@
 //! the metadata on every node. A command that would give a node more replicas than it can hold is rejected, and so is
 //! one with which the balancer would replace a pinned leader. None of this changes how entries are applied.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{NodeId, wire};
 use arqon_raft::Host;
 use arqon_spine_core::{
@@ -70,20 +67,16 @@ fn overwrites_pin(state: &MetadataState, command: &wire::MetadataCommand) -> boo
 }
 
 impl Admission {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Option<ReplicaLimit>>> {
-        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the capacity that `node` has reported.
     pub fn note(&self, node: NodeId, report: &HealthReport) {
         let limit = report.replica_count_max.map(|count| ReplicaLimit { count, cause: report.replica_limit.clone() });
-        self.lock().insert(node, limit);
+        self.limits.lock().insert(node, limit);
     }
 
     /// Gets the current capacity of this node, and that of every node that has not reported yet.
     pub(super) async fn refresh(&self, host: &Host, own: NodeId, state: &MetadataState) {
         let nodes = state.nodes().iter().map(|info| NodeId(info.node));
-        let to_poll: Vec<_> = nodes.filter(|node| *node == own || !self.lock().contains_key(node)).collect();
+        let to_poll: Vec<_> = nodes.filter(|node| *node == own || !self.limits.lock().contains_key(node)).collect();
         for (node, report) in call_all::<GetHealth>(CALL_TIMEOUT, host, to_poll, &()).await {
             self.note(node, &report);
         }
@@ -116,7 +109,7 @@ impl Admission {
     /// Refuses a change from `state` to `next` that would overfill a node.
     pub(super) fn check_capacity(&self, state: &MetadataState, next: &MetadataState) -> Result<(), Error> {
         let before = replica_counts(state);
-        let limits = self.lock();
+        let limits = self.limits.lock();
         for (node, count) in replica_counts(next) {
             let held = before.get(&node).copied().unwrap_or(0);
             if let Some(Some(ReplicaLimit { count: limit, cause })) = limits.get(&node)

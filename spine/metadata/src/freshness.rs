@@ -9,10 +9,11 @@
 //! recent confirmation from a quorum.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{
     RaftIndex,
     planted::{self, Bug},
@@ -64,13 +65,9 @@ impl Default for Freshness {
 }
 
 impl Freshness {
-    fn confirmed_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that this node has applied everything that was committed at `time`.
     pub(super) fn confirm(&self, time: Instant) {
-        let mut confirmed_at = self.confirmed_at();
+        let mut confirmed_at = self.confirmed_at.lock();
         *confirmed_at = Some(time).max(*confirmed_at);
     }
 
@@ -189,12 +186,12 @@ impl MetadataGroup {
 
     /// The time since a quorum last confirmed this node's metadata, or since the start.
     pub fn unconfirmed_time(&self) -> Duration {
-        self.freshness.confirmed_at().unwrap_or(self.freshness.started_at).elapsed()
+        self.freshness.confirmed_at.lock().unwrap_or(self.freshness.started_at).elapsed()
     }
 
     /// Whether data may be deleted by this node's metadata.
     pub fn is_confirmed(&self) -> bool {
-        let is_recent = self.freshness.confirmed_at().is_some_and(|at| at.elapsed() <= CONFIRMATION_LIFETIME);
+        let is_recent = self.freshness.confirmed_at.lock().is_some_and(|at| at.elapsed() <= CONFIRMATION_LIFETIME);
         (is_recent && self.applied_index() >= self.known_index()) || planted::has(Bug::OutdatedSettings)
     }
 

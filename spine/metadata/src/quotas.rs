@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use antidote::Mutex;
 use arqon_proto::{Feature, QuotaKind, SYSTEM_TENANT, TopicClass, check_tenant, limits::QUOTA_COUNT_MAX, wire};
 use arqon_spine_core::error::{Error, ErrorKind, invalid, quota_exceeded};
 
@@ -137,7 +138,7 @@ impl Refusals {
     /// Counts `error` if a quota caused it.
     pub(super) fn note(&self, error: &Error) {
         let ErrorKind::QuotaExceeded { quota, tenant } = &error.kind else { return };
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         if counts.len() > QUOTA_COUNT_MAX * COUNTED.len() {
             counts.clear();
         }
@@ -145,6 +146,6 @@ impl Refusals {
     }
 
     pub fn count(&self, tenant: &str, quota: QuotaKind) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&(tenant.into(), quota)).copied().unwrap_or(0)
+        self.0.lock().get(&(tenant.into(), quota)).copied().unwrap_or(0)
     }
 }

@@ -4,12 +4,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_spine_core::clock::ERROR_MS_MAX;
 use tokio::{sync::oneshot, time::sleep};
 
@@ -32,7 +33,7 @@ struct Registration<'a>(&'a Alarms, Key);
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.0.sleepers.lock().remove(&self.1);
     }
 }
 
@@ -50,12 +51,8 @@ impl Alarms {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, oneshot::Sender<()>>> {
-        self.sleepers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wake_due(&self, now_ms: u64) {
-        let mut sleepers = self.lock();
+        let mut sleepers = self.sleepers.lock();
         while let Some(first) = sleepers.first_entry().filter(|first| first.key().0 <= now_ms) {
             first.remove().send(()).ok();
         }
@@ -66,13 +63,13 @@ impl Alarms {
         let (wake, woken) = oneshot::channel();
         let key = (due_ms, self.next_number.fetch_add(1, Relaxed));
         let _registration = Registration(self, key);
-        self.lock().insert(key, wake);
+        self.sleepers.lock().insert(key, wake);
         woken.await.ok();
     }
 
     #[cfg(test)]
     pub(super) fn sleeper_count(&self) -> usize {
-        self.lock().len()
+        self.sleepers.lock().len()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The unfinished work that a partition's leader knows of: jobs, dead letters, events for circuits, consumer offsets.
 
-use std::{ops::Range, sync::PoisonError, time::Duration};
+use std::{ops::Range, time::Duration};
 
 use arqon_proto::{Offset, RaftIndex, TopicClass, wire};
 use arqon_spine_core::state::{ConsumerGroup, GroupKey};
@@ -119,7 +119,7 @@ fn depths(replica: &Replica, retained: &Range<u64>) -> Vec<QueueDepth> {
 /// time of its batch is when it became ready.
 async fn add_undelivered_ages(replica: &Replica, depths: &mut [QueueDepth]) {
     let cache = &replica.depths.batch_times;
-    let cached = cache.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let cached = cache.lock().clone();
     let mut used: Vec<(Range<u64>, u64)> = Vec::new();
     for depth in depths {
         let Some(offset) = depth.first_undelivered else { continue };
@@ -133,7 +133,7 @@ async fn add_undelivered_ages(replica: &Replica, depths: &mut [QueueDepth]) {
             used.push((offsets, time_ms));
         }
     }
-    *cache.lock().unwrap_or_else(PoisonError::into_inner) = used;
+    *cache.lock() = used;
 }
 
 /// The offsets and time of the batch that holds `offset`. `None` if it was just trimmed, or is damaged, which the

@@ -1,11 +1,8 @@
 //! A canary on this partition: which version gets a job, and how the jobs of both versions end (ADR 45).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{
     is_in_canary_share, key_hash, labels_in,
     wire::{AttemptCounts, Canary, CanaryCounts, CanaryLimits, Promotion, StampSource},
@@ -160,7 +157,7 @@ pub(crate) struct CanaryCounters(Mutex<BTreeMap<String, Uncollected>>);
 
 impl CanaryCounters {
     fn change<T>(&self, canary: &Canary, change: impl FnOnce(&mut Uncollected) -> T) -> T {
-        let mut by_topic = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_topic = self.0.lock();
         let known = by_topic.entry(canary.promotion().topic.clone()).or_default();
         if known.id != canary.id {
             *known = Uncollected { id: canary.id, ..Default::default() };
@@ -193,7 +190,7 @@ impl CanaryCounters {
     }
 
     pub(super) fn take(&self, id: u64) -> Uncollected {
-        let mut by_topic = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_topic = self.0.lock();
         by_topic.extract_if(.., |_, known| known.id == id).next().map(|(_, known)| known).unwrap_or_default()
     }
 }

@@ -22,8 +22,9 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use antidote::Mutex;
 use arqon_proto::wire;
 use arqon_spine_core::state::{self, layouts::partition_count_at};
 
@@ -57,7 +58,7 @@ impl Circuits {
 
     /// The edges recorded in this log, with their progress on this leader.
     pub(super) fn statuses(&self) -> Vec<wire::EdgeProgress> {
-        let running = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let running = self.progress.lock().clone();
         let shared = self.replica.machine.lock();
         let status = |(edge_id, edge): (u64, &state::Edge)| {
             let known = running.iter().find(|progress| progress.edge_id == edge_id).cloned().unwrap_or_default();

@@ -7,13 +7,9 @@
 //!
 //! These are operations on compressed bitmaps, so no job is read.
 
-use std::{
-    collections::BTreeMap,
-    ops::Range,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_spine_core::state::{Jobs, PartitionMachine, Queue, Ranges};
 use roaring::RoaringTreemap;
 use tokio::time::Instant;
@@ -47,7 +43,7 @@ pub(crate) struct Depths {
 
 impl Depths {
     pub(super) fn retry_times(&self) -> MutexGuard<'_, BTreeMap<String, Ranges<Instant>>> {
-        self.retry_times.lock().unwrap_or_else(PoisonError::into_inner)
+        self.retry_times.lock()
     }
 
     /// Records when the jobs in `first..end` are due for a retry, or that they no longer wait for one.

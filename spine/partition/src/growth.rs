@@ -1,11 +1,9 @@
 //! What a jobs partition knows about whether its queue may use added partitions.
 //! See docs/internals/adr/0050-key-order.md.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use antidote::Mutex;
 use arqon_proto::{Feature, TopicClass, wire};
 use tokio::time::Instant;
 
@@ -29,7 +27,7 @@ struct LastPolls {
 
 impl WorkerPolls {
     pub(super) fn record(&self, sees_added_partitions: bool, now: Instant) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         if sees_added_partitions {
             last.current = Some(now);
         } else {
@@ -39,7 +37,7 @@ impl WorkerPolls {
 
     /// `None` if unknown. Silence proves nothing: older workers may be busy, or may not have found a new leader yet.
     pub(super) fn has_older_workers(&self, led_for: Duration) -> Option<bool> {
-        let LastPolls { older, current } = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let LastPolls { older, current } = *self.0.lock();
         if older.is_some_and(|older| current.is_none_or(|current| current < older + OLDER_WORKER_TIMEOUT)) {
             return Some(true);
         }

@@ -2,8 +2,7 @@
 //!
 //! The leader is open to an offer only while it waits for events, so the two tasks never wait for each other.
 
-use std::sync::{Mutex, PoisonError};
-
+use antidote::Mutex;
 use arqon_proto::{Batch, Offset, Term};
 use arqon_raft::{Applied, ProposeError};
 use futures_util::future::BoxFuture;
@@ -38,7 +37,7 @@ impl JobOffers {
     /// Waits for the next offer. Dropping the future declines one that it has not returned.
     pub(super) async fn next(&self) -> Option<JobOffer> {
         let (sender, offer) = oneshot::channel();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.0.lock() = Some(sender);
         offer.await.ok()
     }
 
@@ -46,7 +45,7 @@ impl JobOffers {
         if batch.header.record_count as usize > OFFER_COUNT_MAX || batch.header.records_size_plain > OFFER_SIZE_MAX {
             return None;
         }
-        let leader = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let leader = self.0.lock().take()?;
         let mut batch = batch.clone();
         batch.header.base_offset = base_offset;
         batch.header.term = term;

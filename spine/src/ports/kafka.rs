@@ -36,11 +36,9 @@ mod topics;
 mod topology;
 mod work;
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{net::SocketAddr, sync::Arc};
 
+use antidote::Mutex;
 use arqon_spine_cluster::cluster::Reports;
 use arqon_spine_core::config::{ConfigError, Kafka, certificates::Certificates};
 use arqon_spine_partition::SearchPermits;
@@ -102,10 +100,6 @@ impl Listener {
         });
         accept(&clients, socket, certificates, move |accepted| connection::run(port.clone(), accepted)).await;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the ids of producers, members and events must be unique")]

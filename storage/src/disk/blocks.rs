@@ -1,8 +1,9 @@
 //! Page-aligned buffers for block I/O.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use antidote::{Mutex, MutexGuard};
 use bytes::Bytes;
 use memmap2::{Mmap, MmapMut};
 
@@ -61,7 +62,7 @@ struct ReadBuffers {
 
 fn read_buffers() -> MutexGuard<'static, ReadBuffers> {
     static BUFFERS: Mutex<ReadBuffers> = Mutex::new(ReadBuffers { free: Vec::new(), allocated_count: 0 });
-    BUFFERS.lock().unwrap_or_else(PoisonError::into_inner)
+    BUFFERS.lock()
 }
 
 /// A buffer that returns to the pool when dropped.

@@ -10,7 +10,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
+
+use antidote::{Mutex, RwLock};
 
 use super::limits::ProcessLimits;
 
@@ -45,10 +47,6 @@ struct Table {
 
 /// The current path of a file, shared by its handles; `None` once it was removed or replaced.
 type Name = Mutex<Option<PathBuf>>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// An amount that is part of a total until it is dropped.
 #[derive(Debug)]
@@ -93,7 +91,7 @@ impl Descriptors {
             map_count: Arc::default(),
             map_size: Arc::default(),
             table: Mutex::default(),
-            renaming: RwLock::default(),
+            renaming: RwLock::new(()),
         })
     }
 
@@ -139,7 +137,7 @@ impl Descriptors {
     ) -> io::Result<Arc<CachedFile>> {
         let file = options.open(&path)?;
         let name = {
-            let mut table = lock(&self.table);
+            let mut table = self.table.lock();
             table.names.get(&path).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let name = Arc::new(Mutex::new(Some(path.clone())));
                 table.names.insert(path, Arc::downgrade(&name));
@@ -156,12 +154,12 @@ impl Descriptors {
 
     /// Renames a file or directory. Closed files inside a renamed directory cannot be reopened.
     pub(super) fn rename(&self, from: &Path, to: PathBuf) -> io::Result<()> {
-        let _renaming = self.renaming.read().unwrap_or_else(PoisonError::into_inner);
+        let _renaming = self.renaming.read();
         fs::rename(from, &to)?;
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.forget(&to);
         if let Some(name) = table.names.remove(from).and_then(|name| name.upgrade()) {
-            *lock(&name) = Some(to.clone());
+            *name.lock() = Some(to.clone());
             table.names.insert(to, Arc::downgrade(&name));
         }
         Ok(())
@@ -170,14 +168,14 @@ impl Descriptors {
     /// Removes a file. Handles that are closed by then, or later, fail with `NotFound`.
     pub(super) fn remove(&self, path: &Path) -> io::Result<()> {
         {
-            let _renaming = self.renaming.read().unwrap_or_else(PoisonError::into_inner);
-            lock(&self.table).forget(path);
+            let _renaming = self.renaming.read();
+            self.table.lock().forget(path);
         }
         fs::remove_file(path)
     }
 
     fn track(&self, file: &Arc<CachedFile>) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.clock.push_back(Arc::downgrade(file));
         if table.clock.len() + table.names.len() > table.sweep_at {
             table.clock.retain(|file| file.strong_count() > 0);
@@ -192,12 +190,12 @@ impl Descriptors {
             return;
         }
         // The first round may do no more than clear the marks of recent use.
-        let step_count = 2 * lock(&self.table).clock.len();
+        let step_count = 2 * self.table.lock().clock.len();
         for _ in (0..step_count).take_while(|_| is_over()) {
-            let Some(next) = lock(&self.table).clock.pop_front() else { return };
+            let Some(next) = self.table.lock().clock.pop_front() else { return };
             let Some(file) = next.upgrade() else { continue };
             if file.was_used.swap(false, Relaxed) || !file.close() {
-                lock(&self.table).clock.push_back(next);
+                self.table.lock().clock.push_back(next);
             }
         }
     }
@@ -206,7 +204,7 @@ impl Descriptors {
 impl Table {
     fn forget(&mut self, path: &Path) {
         if let Some(name) = self.names.remove(path).and_then(|name| name.upgrade()) {
-            *lock(&name) = None;
+            *name.lock() = None;
         }
     }
 }
@@ -239,14 +237,14 @@ impl CachedFile {
     pub(super) fn get(self: &Arc<Self>) -> io::Result<Arc<Descriptor>> {
         self.was_used.store(true, Relaxed);
         let identity = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             if let Some(open) = &state.plain {
                 return Ok(Arc::clone(open));
             }
             state.identity
         };
         let reopened = Arc::new(self.descriptors.count(self.reopen(identity)?));
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(open) = &state.plain {
             return Ok(Arc::clone(open));
         }
@@ -257,9 +255,9 @@ impl CachedFile {
     }
 
     fn reopen(&self, identity: (u64, u64)) -> io::Result<fs::File> {
-        let _renaming = self.descriptors.renaming.write().unwrap_or_else(PoisonError::into_inner);
+        let _renaming = self.descriptors.renaming.write();
         let not_found = || io::Error::new(io::ErrorKind::NotFound, "the file was removed or replaced");
-        let path = lock(&self.name).clone().ok_or_else(not_found)?;
+        let path = self.name.lock().clone().ok_or_else(not_found)?;
         let file = fs::File::options().read(true).write(self.is_writable).open(path)?;
         if identity_of(&file)? == identity { Ok(file) } else { Err(not_found()) }
     }
@@ -270,19 +268,19 @@ impl CachedFile {
         open: impl FnOnce(&fs::File) -> Option<fs::File>,
     ) -> io::Result<Option<Arc<Descriptor>>> {
         let plain = self.get()?;
-        if let Some(direct) = &lock(&self.state).direct {
+        if let Some(direct) = &self.state.lock().direct {
             return Ok(Some(Arc::clone(direct)));
         }
         let Some(file) = open(&plain.file) else { return Ok(None) };
         let direct = Arc::new(self.descriptors.count(file));
-        Ok(Some(Arc::clone(lock(&self.state).direct.get_or_insert(direct))))
+        Ok(Some(Arc::clone(self.state.lock().direct.get_or_insert(direct))))
     }
 
     /// Runs `write` on the descriptor, and remembers that it needs a sync before it is closed.
     pub(super) fn write(self: &Arc<Self>, write: impl FnOnce(&fs::File) -> io::Result<()>) -> io::Result<()> {
         let open = self.get()?;
         let written = write(&open.file);
-        lock(&self.state).is_dirty = true;
+        self.state.lock().is_dirty = true;
         written
     }
 
@@ -290,7 +288,7 @@ impl CachedFile {
     pub(super) fn sync(self: &Arc<Self>) -> io::Result<()> {
         let open = self.get()?;
         let earlier = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.is_dirty = false;
             state.sync_error.take()
         };
@@ -299,7 +297,7 @@ impl CachedFile {
 
     /// Closes the descriptors unless they are in use. Returns whether they are closed.
     fn close(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(open) = &state.plain else { return true };
         if Arc::strong_count(open) > 1 {
             return false;

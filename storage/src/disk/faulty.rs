@@ -3,9 +3,10 @@
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use antidote::Mutex;
 use bytes::Bytes;
 use rustix::io::Errno;
 
@@ -38,15 +39,11 @@ struct Plan {
 }
 
 impl Plan {
-    fn lock_unreadable(&self) -> MutexGuard<'_, Vec<(String, Range<u64>)>> {
-        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn check_read(&self, path: &str, at: u64, size: usize) -> io::Result<()> {
         self.check(Operation::Read)?;
         let end = at + size as u64;
         let overlaps = |bytes: &Range<u64>| bytes.start < end && at < bytes.end;
-        if self.lock_unreadable().iter().any(|(name, bytes)| name == path && overlaps(bytes)) {
+        if self.unreadable.lock().iter().any(|(name, bytes)| name == path && overlaps(bytes)) {
             self.failed_count.fetch_add(1, Ordering::SeqCst);
             return Err(Errno::IO.into());
         }
@@ -60,7 +57,7 @@ impl Plan {
             std::thread::sleep(Duration::from_millis(delay_ms));
         }
         let count = self.counts[operation as usize].fetch_add(1, Ordering::SeqCst);
-        let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let faults = self.faults.lock();
         match faults.iter().find(|(kind, at, _)| *kind == operation && count >= *at) {
             Some((.., error)) => {
                 self.failed_count.fetch_add(1, Ordering::SeqCst);
@@ -94,17 +91,17 @@ impl FaultyDisk {
     /// Like [`FaultyDisk::fail`], but keeps earlier injected failures.
     pub fn add_failure(&self, operation: Operation, skip: u64, error: io::ErrorKind) {
         let now = self.plan.counts[operation as usize].load(Ordering::SeqCst);
-        self.plan.faults.lock().unwrap_or_else(PoisonError::into_inner).push((operation, now + skip, error));
+        self.plan.faults.lock().push((operation, now + skip, error));
     }
 
     /// Simulates a bad sector: reads of this range fail with EIO until the file is replaced.
     pub fn make_unreadable(&self, path: &str, bytes: Range<u64>) {
-        self.plan.lock_unreadable().push((path.to_owned(), bytes));
+        self.plan.unreadable.lock().push((path.to_owned(), bytes));
     }
 
     /// Clears all injected failures except bad sectors.
     pub fn heal(&self) {
-        self.plan.faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.plan.faults.lock().clear();
     }
 
     /// From now on each operation of this kind takes this much longer, in ms.
@@ -114,7 +111,7 @@ impl FaultyDisk {
 
     /// Overrides the reported space; `None` restores the real value. Writes are unaffected.
     pub fn set_space(&self, space: Option<DiskSpace>) {
-        *self.plan.space.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        *self.plan.space.lock() = space;
     }
 
     /// Number of injected failures so far. Lets a test assert that a fault occurred.
@@ -162,7 +159,7 @@ impl Disk for FaultyDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.plan.check(Operation::Name)?;
         self.disk.rename(from, to)?;
-        self.plan.lock_unreadable().retain(|(path, _)| path != to);
+        self.plan.unreadable.lock().retain(|(path, _)| path != to);
         Ok(())
     }
 
@@ -187,7 +184,7 @@ impl Disk for FaultyDisk {
     }
 
     fn space(&self) -> io::Result<DiskSpace> {
-        let overridden = *self.plan.space.lock().unwrap_or_else(PoisonError::into_inner);
+        let overridden = *self.plan.space.lock();
         overridden.map_or_else(|| self.disk.space(), Ok)
     }
 

@@ -7,8 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use antidote::{Mutex, MutexGuard};
 use bytes::Bytes;
 
 use super::{BLOCK_SIZE, BlockFile, Disk, DiskSpace, File, blocks};
@@ -188,37 +189,33 @@ impl MemoryDisk {
         Self::default()
     }
 
-    fn lock_contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes made so far: each write, sync, and change of a name counts one.
     #[must_use]
     pub fn operation_count(&self) -> u64 {
-        self.lock_contents().operation_count
+        self.contents.lock().operation_count
     }
 
     /// Total bytes read so far.
     #[must_use]
     pub fn read_size(&self) -> u64 {
-        self.lock_contents().read_size
+        self.contents.lock().read_size
     }
 
     /// From change number `count` on, every operation fails and changes nothing.
     pub fn power_off_at(&self, count: u64) {
-        self.lock_contents().power_off_at = Some(count);
+        self.contents.lock().power_off_at = Some(count);
     }
 
     /// Simulates the kernel after a failed sync: unsynced writes are marked clean. They can still be read, but no
     /// later sync persists them, and a power cut loses them.
     pub fn lose_unsynced(&self) {
-        self.lock_contents().files.iter_mut().for_each(|file| file.unsynced.clear());
+        self.contents.lock().files.iter_mut().for_each(|file| file.unsynced.clear());
     }
 
     /// Limits the total size of all files; `None` removes the limit. A write that would exceed it fails with
     /// `StorageFull` and changes nothing.
     pub fn set_capacity(&self, capacity: Option<u64>) {
-        self.lock_contents().capacity = capacity;
+        self.contents.lock().capacity = capacity;
     }
 
     /// Simulates a power cut and returns the disk after the restart. `seed` decides which unsynced changes survive.
@@ -232,7 +229,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn cut_with(&self, unsynced: Unsynced, seed: u64) -> Self {
         let mut random = Random(seed);
-        let mut contents = self.lock_contents();
+        let mut contents = self.contents.lock();
         for file in &mut contents.files {
             let mut found = std::mem::take(&mut file.durable);
             for Write { at, bytes, .. } in std::mem::take(&mut file.unsynced) {
@@ -264,7 +261,7 @@ impl MemoryDisk {
     /// Simulates SIGKILL: all earlier handles and open files fail from now on. Written data is kept but not synced.
     #[must_use]
     pub fn kill(&self) -> Self {
-        let mut contents = self.lock_contents();
+        let mut contents = self.contents.lock();
         contents.epoch += 1;
         contents.locked = Weak::new();
         contents.power_off_at = None;
@@ -280,7 +277,7 @@ impl MemoryDisk {
     /// Another disk with the same contents, synced and unsynced.
     #[must_use]
     pub fn copy_of(disk: &Self) -> Self {
-        let contents = Contents { locked: Weak::new(), ..disk.lock_contents().clone() };
+        let contents = Contents { locked: Weak::new(), ..disk.contents.lock().clone() };
         let epoch = contents.epoch;
         Self { contents: Arc::new(Mutex::new(contents)), epoch, lock: Arc::default() }
     }
@@ -290,7 +287,7 @@ impl MemoryDisk {
     /// # Errors
     /// `NotFound`.
     pub fn bytes(&self, path: &str) -> io::Result<Vec<u8>> {
-        let contents = self.lock_contents();
+        let contents = self.contents.lock();
         let file = contents.file(path)?;
         Ok(contents.files[file].now.clone())
     }
@@ -300,7 +297,7 @@ impl MemoryDisk {
     /// # Errors
     /// `NotFound`.
     pub fn set_bytes(&self, path: &str, bytes: &[u8]) -> io::Result<()> {
-        let mut contents = self.lock_contents();
+        let mut contents = self.contents.lock();
         let file = contents.file(path)?;
         contents.files[file] = FileData { now: bytes.to_vec(), durable: bytes.to_vec(), unsynced: Vec::new() };
         Ok(())
@@ -312,7 +309,7 @@ impl MemoryDisk {
     /// # Errors
     /// `NotFound`; `InvalidInput` past the end of the file.
     pub fn rot(&self, path: &str, at: u64, byte: u8) -> io::Result<()> {
-        let mut contents = self.lock_contents();
+        let mut contents = self.contents.lock();
         let file = contents.file(path)?;
         let at = usize::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
         let file = &mut contents.files[file];
@@ -325,17 +322,17 @@ impl MemoryDisk {
 
     /// Simulates a disk that ignores syncs: syncs and flushes report success, but a power cut still loses the data.
     pub fn ignore_syncs(&self) {
-        self.lock_contents().ignores_syncs = true;
+        self.contents.lock().ignores_syncs = true;
     }
 
     /// Writes that were refused because the disk was full.
     #[must_use]
     pub fn refused_count(&self) -> u64 {
-        self.lock_contents().refused_count
+        self.contents.lock().refused_count
     }
 
     fn change(&self) -> io::Result<MutexGuard<'_, Contents>> {
-        let mut contents = self.lock_contents();
+        let mut contents = self.contents.lock();
         contents.check(self.epoch)?;
         contents.operation_count += 1;
         Ok(contents)
@@ -422,7 +419,7 @@ impl Disk for MemoryDisk {
     }
 
     fn lock(&self, _path: &str) -> io::Result<()> {
-        let mut contents = self.lock_contents();
+        let mut contents = self.contents.lock();
         contents.check(self.epoch)?;
         if contents.locked.strong_count() > 0 {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -432,7 +429,7 @@ impl Disk for MemoryDisk {
     }
 
     fn unlock(&self) {
-        let mut contents = self.lock_contents();
+        let mut contents = self.contents.lock();
         let own = self.lock.get().map(Arc::downgrade);
         if own.is_some_and(|own| own.ptr_eq(&contents.locked)) {
             contents.locked = Weak::new();
@@ -440,13 +437,13 @@ impl Disk for MemoryDisk {
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
-        let contents = self.lock_contents();
+        let contents = self.contents.lock();
         contents.check(self.epoch)?;
         Ok(self.file_at(contents.file(path)?))
     }
 
     fn open_blocks(&self, path: &str) -> io::Result<Arc<dyn BlockFile>> {
-        let contents = self.lock_contents();
+        let contents = self.contents.lock();
         contents.check(self.epoch)?;
         Ok(Arc::new(MemoryFile { disk: self.clone(), file: contents.file(path)?, user: Arc::default() }))
     }
@@ -524,7 +521,7 @@ impl Disk for MemoryDisk {
     }
 
     fn space(&self) -> io::Result<DiskSpace> {
-        let contents = self.lock_contents();
+        let contents = self.contents.lock();
         contents.check(self.epoch)?;
         let space = |total_size: u64| {
             let free_size = total_size.saturating_sub(contents.used_size());
@@ -534,7 +531,7 @@ impl Disk for MemoryDisk {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
-        let contents = self.lock_contents();
+        let contents = self.contents.lock();
         contents.check(self.epoch)?;
         let dir = contents.dir(path)?;
         Ok(contents.dirs[dir].now.keys().cloned().collect())
@@ -565,7 +562,7 @@ impl File for MemoryFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
-        let mut contents = self.disk.lock_contents();
+        let mut contents = self.disk.contents.lock();
         contents.check(self.disk.epoch)?;
         let data = &contents.files[self.file].now;
         let from = usize::try_from(at).unwrap_or(usize::MAX).min(data.len());
@@ -576,7 +573,7 @@ impl File for MemoryFile {
     }
 
     fn size(&self) -> io::Result<u64> {
-        let contents = self.disk.lock_contents();
+        let contents = self.disk.contents.lock();
         contents.check(self.disk.epoch)?;
         Ok(contents.files[self.file].now.len() as u64)
     }

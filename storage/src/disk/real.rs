@@ -10,8 +10,9 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use antidote::Mutex;
 use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock, statvfs};
 
@@ -89,7 +90,7 @@ impl RealDisk {
     }
 
     fn locked(&self) -> Option<Arc<fs::File>> {
-        self.lock.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lock.lock().clone()
     }
 
     /// Whether one fdatasync of the lock file flushes `file` too: see ADR 4.
@@ -115,12 +116,12 @@ impl Disk for RealDisk {
     fn lock(&self, path: &str) -> io::Result<()> {
         let file = fs::File::options().create(true).truncate(false).write(true).open(self.change(path)?)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(file));
+        *self.lock.lock() = Some(Arc::new(file));
         Ok(())
     }
 
     fn unlock(&self) {
-        if let Some(file) = self.lock.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(file) = self.lock.lock().take() {
             // Unlock explicitly, or another reference to the file would keep the lock. Cannot fail on an open file.
             let _ = flock(&*file, FlockOperation::Unlock);
         }

@@ -6,9 +6,11 @@
 
 use std::collections::VecDeque;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
+
+use antidote::Mutex;
 
 use super::{descriptors::Descriptor, platform::is_in_use};
 
@@ -54,14 +56,10 @@ impl Reclaimer {
         Arc::new(Self { state: Mutex::default(), file_count_max })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes a file that is open for writing and has just been removed.
     #[expect(clippy::disallowed_methods, reason = "the simulation does not use the real disk")]
     pub fn add(self: &Arc<Self>, file: Descriptor) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.has_thread {
             let this = Arc::clone(self);
             state.has_thread =
@@ -74,13 +72,13 @@ impl Reclaimer {
 
     /// Frees the waiting files at once. Returns whether there were any.
     pub fn finish(&self) -> bool {
-        let files = std::mem::take(&mut self.lock().files);
+        let files = std::mem::take(&mut self.state.lock().files);
         !files.is_empty()
     }
 
     /// The next file. `None` ends the thread.
     fn next(&self) -> Option<Descriptor> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let file = state.files.pop_front();
         state.has_thread = file.is_some();
         file
@@ -92,8 +90,8 @@ impl Reclaimer {
             let begin = Instant::now();
             let step = step(&open.file).unwrap_or(Step::Done);
             match step {
-                Step::Shrunk => self.lock().files.push_front(open),
-                Step::InUse => self.lock().files.push_back(open),
+                Step::Shrunk => self.state.lock().files.push_front(open),
+                Step::InUse => self.state.lock().files.push_back(open),
                 Step::Done => drop(open),
             }
             let pause_min = if step == Step::InUse { RETRY_DELAY } else { PAUSE_MIN };

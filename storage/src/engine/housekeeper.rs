@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::{Engine, lock};
+use super::Engine;
 use crate::checkpoint::{self, CheckpointWrite};
 use crate::index;
 use crate::metrics;
@@ -39,25 +39,25 @@ impl Engine {
             return;
         }
         let due = Instant::now() + Duration::from_millis(self.options.mark_delay_ms);
-        lock(&self.tasks).marks.push_back((due, Arc::downgrade(core)));
+        self.tasks.lock().marks.push_back((due, Arc::downgrade(core)));
         self.tasks_ready.notify_one();
         self.announce_step();
     }
 
     pub fn request_checkpoint(&self, core: &Arc<LogCore>, write: CheckpointWrite) {
-        lock(&self.tasks).checkpoints.push_back((Arc::clone(core), write));
+        self.tasks.lock().checkpoints.push_back((Arc::clone(core), write));
         self.tasks_ready.notify_one();
         self.announce_step();
     }
 
     pub fn request_index(&self, core: &Arc<LogCore>, segment: &Arc<Segment>) {
-        lock(&self.tasks).indexes.push_back((Arc::clone(core), Arc::downgrade(segment)));
+        self.tasks.lock().indexes.push_back((Arc::clone(core), Arc::downgrade(segment)));
         self.tasks_ready.notify_one();
         self.announce_step();
     }
 
     pub fn request_fill(&self, core: &Arc<LogCore>, segment: &Arc<Segment>) {
-        let mut tasks = lock(&self.tasks);
+        let mut tasks = self.tasks.lock();
         let is_queued = tasks.fills.iter().any(|(_, other)| other.as_ptr() == Arc::as_ptr(segment));
         if !is_queued && tasks.fills.len() < FILL_QUEUE_MAX {
             tasks.fills.push_back((Arc::clone(core), Arc::downgrade(segment)));
@@ -77,7 +77,7 @@ impl Engine {
                 space_at = Instant::now();
             }
             let task = {
-                let mut tasks = lock(&self.tasks);
+                let mut tasks = self.tasks.lock();
                 loop {
                     let stopped = self.stopped.load(Ordering::SeqCst);
                     if let Some(task) = tasks.take(Instant::now(), rate_limits.next_mark_at, stopped) {
@@ -95,7 +95,7 @@ impl Engine {
                     let due = next
                         .map(|(due, _)| (*due).max(rate_limits.next_mark_at).saturating_duration_since(Instant::now()));
                     let wait = due.map_or(until_space_check, |due| due.min(until_space_check));
-                    tasks = self.tasks_ready.wait_timeout(tasks, wait).unwrap_or_else(PoisonError::into_inner).0;
+                    tasks = self.tasks_ready.wait_timeout(tasks, wait).0;
                 }
             };
             if let Some(task) = task {

@@ -1,18 +1,17 @@
 //! The registry of a store's open logs.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use antidote::{Condvar, Mutex, MutexGuard};
 use arqon_proto::{GroupId, ReplicaId};
 
-use super::lock;
 use crate::state::LogCore;
 
 /// Group and replica.
 type Key = (GroupId, ReplicaId);
 
 /// Ensures that each log is open at most once. Holds weak references, so only handles keep a log open.
-#[derive(Default)]
 pub(crate) struct OpenLogs {
     slots: Mutex<HashMap<Key, Slot>>,
     /// Notified when an attempt to open a log finishes.
@@ -72,8 +71,12 @@ impl Drop for Opening<'_> {
 }
 
 impl OpenLogs {
+    pub fn new() -> Self {
+        Self { slots: Mutex::default(), opened: Condvar::new() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, Slot>> {
-        lock(&self.slots)
+        self.slots.lock()
     }
 
     /// Reserves a log's slot, unless the log is open or being opened.
@@ -105,8 +108,10 @@ impl OpenLogs {
 
     /// Unregisters a log, first waiting for any open in progress.
     pub fn take(&self, key: Key) -> Option<Arc<LogCore>> {
-        let is_opening = |slots: &mut HashMap<Key, Slot>| matches!(slots.get(&key), Some(Slot::Opening));
-        let mut slots = self.opened.wait_while(self.lock(), is_opening).unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.lock();
+        while matches!(slots.get(&key), Some(Slot::Opening)) {
+            slots = self.opened.wait(slots);
+        }
         slots.remove(&key).and_then(|slot| slot.log())
     }
 

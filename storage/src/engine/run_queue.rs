@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::round::{self, Writer};
-use super::{Engine, ROUND_LOG_COUNT_MAX, lock};
+use super::{Engine, ROUND_LOG_COUNT_MAX};
 use crate::state::LogCore;
 use crate::state::queue::Next;
 
@@ -101,7 +101,7 @@ impl Engine {
     pub fn schedule(&self, core: Arc<LogCore>, next: Next) {
         self.begin();
         let should_wake = {
-            let mut run_queue = lock(&self.run_queue);
+            let mut run_queue = self.run_queue.lock();
             run_queue.push(core, next);
             run_queue.should_wake()
         };
@@ -116,7 +116,7 @@ impl Engine {
         let round_log_count_max = if self.uring { ROUND_LOG_COUNT_MAX } else { PLAIN_ROUND_LOG_COUNT_MAX };
         loop {
             let (work, should_wake) = {
-                let mut run_queue = lock(&self.run_queue);
+                let mut run_queue = self.run_queue.lock();
                 loop {
                     if let Some(work) = run_queue.take(round_log_count_max) {
                         break (work, run_queue.should_wake());
@@ -125,7 +125,7 @@ impl Engine {
                         return;
                     }
                     run_queue.idle_count += 1;
-                    run_queue = self.run_queue_ready.wait(run_queue).unwrap_or_else(PoisonError::into_inner);
+                    run_queue = self.run_queue_ready.wait(run_queue);
                     run_queue.idle_count -= 1;
                     run_queue.waking_count = run_queue.waking_count.saturating_sub(1);
                 }
@@ -151,7 +151,7 @@ impl Engine {
                     // A violated invariant in one log must not stop writes to the others.
                     core.poison("a log operation panicked");
                 }
-                lock(&self.run_queue).running_count -= 1;
+                self.run_queue.lock().running_count -= 1;
                 self.release(core);
             }
         }
@@ -163,7 +163,7 @@ impl Engine {
         if self.steps.is_some() {
             return None;
         }
-        let mut run_queue = lock(&self.run_queue);
+        let mut run_queue = self.run_queue.lock();
         let writer = run_queue.take_idle_writer();
         if writer.is_some() {
             self.begin();
@@ -179,7 +179,7 @@ impl Engine {
 
     pub fn cancel_inline_flush(&self, core: Arc<LogCore>, writer: Box<Writer>) {
         {
-            let mut run_queue = lock(&self.run_queue);
+            let mut run_queue = self.run_queue.lock();
             run_queue.writers.push(writer);
             run_queue.rounds.push_back(core);
         }
@@ -187,12 +187,12 @@ impl Engine {
     }
 
     pub fn pause_inline_flushes(&self, pause: Duration) {
-        lock(&self.run_queue).inline_flush_paused_until = Some(Instant::now() + pause);
+        self.run_queue.lock().inline_flush_paused_until = Some(Instant::now() + pause);
     }
 
     // For a caller that will not look for work itself.
     fn wake_one(&self) {
-        let should_wake = lock(&self.run_queue).should_wake();
+        let should_wake = self.run_queue.lock().should_wake();
         if should_wake {
             self.run_queue_ready.notify_one();
         }
@@ -203,7 +203,7 @@ impl Engine {
             cores.iter().for_each(|core| core.poison("a flush round panicked"));
             writer.reset();
         }
-        lock(&self.run_queue).writers.push(writer);
+        self.run_queue.lock().writers.push(writer);
         cores.into_iter().for_each(|core| self.release(core));
     }
 
@@ -212,7 +212,7 @@ impl Engine {
     fn release(&self, core: Arc<LogCore>) {
         let next = core.lock().queue.reschedule();
         match next {
-            Some(next) => lock(&self.run_queue).push(core, next),
+            Some(next) => self.run_queue.lock().push(core, next),
             None => self.end(),
         }
     }

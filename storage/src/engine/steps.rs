@@ -1,14 +1,14 @@
 //! Threadless mode: the caller drives the store step by step, and so controls the timing and order of disk I/O.
 
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use antidote::Mutex;
 use tokio::sync::Notify;
 
+use super::Engine;
 use super::housekeeper::RateLimits;
 use super::run_queue::PLAIN_ROUND_LOG_COUNT_MAX;
-use super::{Engine, lock};
 use crate::scrub::Scrubber;
 
 /// State that the threads would otherwise hold.
@@ -57,18 +57,18 @@ impl Engine {
     /// Runs one flush round, operation or background task. Returns false if none is ready.
     pub fn step(&self) -> bool {
         let Some(steps) = &self.steps else { return false };
-        let work = lock(&self.run_queue).take(PLAIN_ROUND_LOG_COUNT_MAX);
+        let work = self.run_queue.lock().take(PLAIN_ROUND_LOG_COUNT_MAX);
         if let Some(work) = work {
             self.perform(work);
             return true;
         }
-        let mut state = lock(&steps.state);
+        let mut state = steps.state.lock();
         if state.space_at.elapsed() >= self.space_interval() {
             self.refresh_space();
             state.space_at = Instant::now();
         }
         let task = {
-            let mut tasks = lock(&self.tasks);
+            let mut tasks = self.tasks.lock();
             let stopped = self.stopped.load(Ordering::SeqCst);
             let task = tasks.take(Instant::now(), state.rate_limits.next_mark_at, stopped);
             task.inspect(|_| self.begin())

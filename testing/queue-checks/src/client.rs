@@ -37,12 +37,13 @@ mod work;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::wire::{self, control_client::ControlClient};
 use arqon_sdk::{Client, Options};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -198,10 +199,6 @@ struct Shared {
     first_budget: Usage,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn authorized<Q>(message: Q, bearer: &str) -> Request<Q> {
     let mut request = Request::new(message);
     if let Ok(bearer) = bearer.parse() {
@@ -222,7 +219,7 @@ impl Shared {
     }
 
     fn to_cancel(&self, partition: u32) -> MutexGuard<'_, Vec<u64>> {
-        lock(&self.to_cancel[partition as usize])
+        self.to_cancel[partition as usize].lock()
     }
 
     /// Creates a client, or returns `None` if the SDK rejects the options.

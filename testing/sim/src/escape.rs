@@ -3,10 +3,11 @@
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
     net::{ToSocketAddrs, UdpSocket},
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
+use antidote::Mutex;
 use clap::ValueEnum;
 
 use crate::{
@@ -45,11 +46,11 @@ pub fn attempt(way: EscapeKind, seed: u64) -> String {
     let mut world = World::default();
     world.boot(HostId(1), async move {
         let output = perform(way).await;
-        *out.lock().unwrap_or_else(PoisonError::into_inner) = output;
+        *out.lock() = output;
     });
     world.run_until(1_000_000_000, &mut |_, _| false);
     world.stop(HostId(1), HostState::Dead);
-    answer.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    answer.lock().clone()
 }
 
 async fn perform(way: EscapeKind) -> String {

@@ -1,6 +1,8 @@
 //! The history of client requests and responses, in order.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use antidote::{Mutex, MutexGuard};
 
 use crate::{system::now_ns, trace};
 
@@ -118,7 +120,7 @@ impl History {
 
     /// Locks and returns all events so far.
     pub fn lock(&self) -> MutexGuard<'_, Vec<Event>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{NodeId, wire::NodeInfo};
 use arqon_spine::{Clock, Config, Extensions, IfStale, Listeners, Node, RestoreSource, restore_into};
 use arqon_storage::{Backend, Disk, FaultyDisk, Identity, MemoryDisk, Options, Store};
@@ -37,10 +38,6 @@ pub struct Shared {
     has_stopped: AtomicBool,
     /// Maximum extra latency of a store step, in ns.
     slow_ns: AtomicU64,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One broker, its disk and its fault state.
@@ -152,13 +149,13 @@ impl Machine {
     /// The startup error, if any.
     #[must_use]
     pub fn failed(&self) -> Option<String> {
-        lock(&self.shared.failed).clone()
+        self.shared.failed.lock().clone()
     }
 
     /// Returns why the node is not ready, or `None` if it is.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
-        let node = lock(&self.shared.node);
+        let node = self.shared.node.lock();
         node.as_ref().map_or_else(|| Some("it is not started".to_owned()), Node::not_ready)
     }
 
@@ -196,7 +193,7 @@ impl Machine {
                 Ok(())
             };
             let failed = restored.await.err();
-            *lock(&shared.failed) = failed;
+            *shared.failed.lock() = failed;
             shared.has_stopped.store(true, Relaxed);
         });
     }
@@ -205,7 +202,7 @@ impl Machine {
     pub fn kill(&mut self, world: &mut World) {
         self.replace_disk(self.memory.kill());
         world.stop(self.host(), HostState::Dead);
-        drop(lock(&self.shared.node).take());
+        drop(self.shared.node.lock().take());
     }
 
     /// Cuts the power. Unsynced writes are lost, torn or intact.
@@ -213,7 +210,7 @@ impl Machine {
         let seed = self.random.next();
         self.replace_disk(self.memory.cut(seed));
         world.stop(self.host(), HostState::Off);
-        drop(lock(&self.shared.node).take());
+        drop(self.shared.node.lock().take());
     }
 
     /// Kills the broker and replaces its disk with an empty one.
@@ -296,7 +293,7 @@ async fn run(
 ) {
     let fail = |error: &dyn std::fmt::Display| {
         tracing::warn!("the node failed to start: {error}");
-        *lock(&shared.failed) = Some(error.to_string());
+        *shared.failed.lock() = Some(error.to_string());
     };
     let store = match Store::open_on(disk, identity(&config), options) {
         Ok(store) => store,
@@ -312,11 +309,11 @@ async fn run(
         Err(error) => Err(error),
     };
     match started {
-        Ok(node) => *lock(&shared.node) = Some(node),
+        Ok(node) => *shared.node.lock() = Some(node),
         Err(error) => return fail(&error),
     }
     shared.stop.notified().await;
-    let node = lock(&shared.node).take();
+    let node = shared.node.lock().take();
     if let Some(node) = node {
         node.shutdown().await;
     }

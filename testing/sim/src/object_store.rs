@@ -1,11 +1,8 @@
 //! The object store of a run: objects in memory, behind delays, errors, lost responses and outages.
 
-use std::{
-    ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{ops::Range, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_archive::{Archive, Connector, Error, ErrorKind, Listed, MemoryStore, ObjectStore, PutMode};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -57,13 +54,9 @@ impl ObjectStores {
         Self { memory: MemoryStore::new(""), faults: Arc::new(Mutex::new(faults)), fault_percent }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Injects faults from now on, and schedules outages that begin before `end_ns`.
     pub fn plan(&self, hosts: &[HostId], end_ns: u64) {
-        let Faults { random, percent, outages, .. } = &mut *self.lock();
+        let Faults { random, percent, outages, .. } = &mut *self.faults.lock();
         *percent = self.fault_percent.unwrap_or(*random.pick(&[0, 1, 2, 5]));
         trace::event(&format!("object store faults: {percent}% of requests"));
         let mut begin_ns = now_ns() + random.range(UPTIME_NS);
@@ -78,14 +71,14 @@ impl ObjectStores {
 
     /// Ends all faults.
     pub fn heal(&self) {
-        let mut faults = self.lock();
+        let mut faults = self.faults.lock();
         (faults.percent, faults.outages) = (0, Vec::new());
     }
 
     /// Number of requests that were made to fail.
     #[must_use]
     pub fn failed_count(&self) -> u64 {
-        self.lock().failed_count
+        self.faults.lock().failed_count
     }
 
     /// The archive at `url`, without faults or latency, so that nothing changes while a checker reads it.
@@ -99,7 +92,7 @@ impl ObjectStores {
     /// Carries a request or a response, which may be delayed or lost.
     async fn transmit(&self, what: &str) -> Result<(), Error> {
         let (delay_ms, is_lost) = {
-            let Faults { random, percent, outages, failed_count } = &mut *self.lock();
+            let Faults { random, percent, outages, failed_count } = &mut *self.faults.lock();
             let applies = |outage: &Outage| outage.host.is_none_or(|host| host == system::host());
             let is_down = outages.iter().any(|outage| outage.during_ns.contains(&now_ns()) && applies(outage));
             let is_slow = random.percent(*percent);

@@ -2,9 +2,10 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+use antidote::Mutex;
 
 /// Interval between progress lines.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -38,7 +39,7 @@ impl Progress {
 
     /// Records a finished seed, and returns a progress line if one is due.
     pub fn add(&self, seed: u64, has_failed: bool, now: Instant) -> Option<String> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.done_count += 1;
         state.failed_count += u64::from(has_failed);
         state.ahead.insert(seed);

@@ -6,12 +6,13 @@ mod features;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::wire;
 use arqon_queue_checks::{Fact as QueueFact, Kind as QueueKind, Operation, operation_counts};
 use serde::{Deserialize, Serialize};
@@ -166,7 +167,7 @@ fn count_panics() {
         let text = panic.to_string().replace('\n', " ");
         eprintln!("host {} panicked: {text}", system::host().0);
         if PANIC_COUNT.fetch_add(1, Relaxed) == 0 {
-            *FIRST_PANIC.lock().unwrap_or_else(PoisonError::into_inner) = text;
+            *FIRST_PANIC.lock() = text;
         }
     }));
 }
@@ -667,10 +668,7 @@ impl Run {
             let repaired_at = Instant::now() + Duration::from_nanos(READY_NS * 3 / 4);
             for topic_partition in &topic_partitions {
                 let records = until_read(&access, topic_partition, None).await.unwrap_or_default();
-                out.lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .finals
-                    .insert(topic_partition.clone(), records.clone());
+                out.lock().finals.insert(topic_partition.clone(), records.clone());
                 for node in nodes.iter().copied() {
                     let Some(replica) = caught_up(
                         &access,
@@ -683,12 +681,12 @@ impl Run {
                     else {
                         continue;
                     };
-                    let mut observations = out.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut observations = out.lock();
                     observations.replicas.insert((topic_partition.clone(), node), replica);
                 }
             }
         });
-        let mut found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut found = std::mem::take(&mut *found.lock());
         if !in_time {
             let read: Vec<_> = found
                 .replicas
@@ -761,13 +759,13 @@ impl Run {
         self.observations.backup_problems.extend(self.backups.iter().flat_map(Backups::problems));
         self.observations.node_count = self.cluster.members.len();
         self.observations.seen_by_group = self.seen.as_ref().map(|seen| seen.lock().clone());
-        let trim_history = self.trim_history.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let trim_history = self.trim_history.lock().clone();
         self.observations.trims.insert(TopicPartition { topic: TRIMMED.to_owned(), partition: 0 }, trim_history);
         self.observations.corrupted = self.faults.corrupted.iter().map(|index| *index as u64 + 1).collect();
         let mut violation: Vec<(String, String)> =
             invariants::check_all(&self.observations).into_iter().map(|(name, what)| (name.to_owned(), what)).collect();
         if PANIC_COUNT.load(Relaxed) > 0 {
-            let text = FIRST_PANIC.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let text = FIRST_PANIC.lock().clone();
             violation.insert(0, ("no-panic".to_owned(), text));
         }
         violation.truncate(VIOLATION_COUNT_MAX);

@@ -5,13 +5,11 @@ use std::{
     io,
     path::PathBuf,
     process::{Command, Stdio},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
+use antidote::Mutex;
 use arqon_queue_checks::Operation;
 
 use crate::run::Report;
@@ -126,7 +124,7 @@ impl Runner {
                 let report = self.run_seed(self.from + number);
                 on_report(&report);
                 has_failed.fetch_or(!report.violation.is_empty(), Relaxed);
-                totals.lock().unwrap_or_else(PoisonError::into_inner).add(&report);
+                totals.lock().add(&report);
             }
         };
         std::thread::scope(|scope| {
@@ -134,7 +132,7 @@ impl Runner {
                 scope.spawn(work);
             }
         });
-        Totals { took: begin.elapsed(), ..totals.into_inner().unwrap_or_else(PoisonError::into_inner) }
+        Totals { took: begin.elapsed(), ..totals.into_inner() }
     }
 
     fn run_seed(&self, seed: u64) -> Report {

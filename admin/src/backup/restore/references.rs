@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::restored::Restored;
 use super::rewrite::{EXPIRED_MS, set};
 use crate::Error;
-use crate::backup::{artifacts, manifest::hex};
+use crate::backup::artifacts;
 
 /// How long an upload's name is reused. A job may reference only a recent upload.
 const UPLOAD_REUSE_TIME: Duration = Duration::from_secs(3_600);
@@ -66,7 +66,10 @@ impl References<'_> {
     }
 
     fn queue_of(&self, join: &JoinedJobs) -> Option<&Restored<'_>> {
-        [&self.target].into_iter().chain(&self.joined).find(|queue| queue.manifest.topic_id == hex(&join.topic_id))
+        [&self.target]
+            .into_iter()
+            .chain(&self.joined)
+            .find(|queue| queue.manifest.topic_id == hex::encode(&join.topic_id))
     }
 
     async fn join_problem(&mut self, job: &Record) -> Result<Option<String>, Error> {

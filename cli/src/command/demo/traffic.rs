@@ -1,8 +1,9 @@
 //! The demo's client: publishes jobs through the Shield and receives the results.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use antidote::Mutex;
 use arqon_sdk::{Client, ConsumerOptions, Durability, From, Producer, ProducerOptions};
 use hdrhistogram::Histogram;
 use serde::Deserialize;
@@ -59,10 +60,6 @@ pub struct Traffic {
     publish_times: Latencies,
     published: usize,
     weakest: Durability,
-}
-
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Traffic {
@@ -142,7 +139,7 @@ impl Traffic {
         let index = self.published;
         let job = self.pictures.job(index)?;
         let start = Instant::now();
-        if let Some(sent) = lock(&self.shared).sent.get_mut(index) {
+        if let Some(sent) = self.shared.lock().sent.get_mut(index) {
             *sent = Some(start);
         }
         let delivery = self.producers[partition].send(job).await.map_err(arqon_sdk::Error::from)?;
@@ -207,7 +204,7 @@ impl Traffic {
 
     /// From sending a job to seeing its result: p50 and p99 in milliseconds.
     pub fn job_ms(&self) -> (f64, f64) {
-        let shared = lock(&self.shared);
+        let shared = self.shared.lock();
         (shared.job_times.ms(0.5), shared.job_times.ms(0.99))
     }
 }
@@ -227,7 +224,7 @@ struct Identified {
 fn record_result(shared: &Mutex<Shared>, payload: &[u8]) -> bool {
     let Ok(result) = serde_json::from_slice::<Identified>(payload) else { return false };
     let Some(index) = job_index(&result.job_id) else { return false };
-    let mut shared = lock(shared);
+    let mut shared = shared.lock();
     let (Some(seen), Some(sent)) = (shared.seen.get(index).copied(), shared.sent.get(index).copied()) else {
         return false;
     };

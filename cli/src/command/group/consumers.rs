@@ -12,8 +12,7 @@ use crate::{Failure, output};
 const ID_SIZE: usize = 8;
 
 fn id(bytes: &[u8]) -> String {
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.chars().take(ID_SIZE).collect()
+    hex::encode(bytes).chars().take(ID_SIZE).collect()
 }
 
 /// The number of events that the group has not committed. `None` if it is unknown where the group starts.

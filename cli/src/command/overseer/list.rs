@@ -39,7 +39,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     };
     let row = |policy: &wire::PolicyState| {
         let entrypoint = if policy.entrypoint.is_empty() { "-" } else { &policy.entrypoint };
-        let hash = hex(&policy.hash).chars().take(12).collect();
+        let hash = hex::encode(&policy.hash).chars().take(12).collect();
         vec![
             policy.name.clone(),
             hash,
@@ -57,7 +57,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
 pub(super) fn policy_document(policy: &wire::PolicyState) -> Value {
     json!({
         "policy": policy.name,
-        "hash": hex(&policy.hash),
+        "hash": hex::encode(&policy.hash),
         "entrypoint": policy.entrypoint,
         "input": input_name(policy),
         "size": policy.module_size,
@@ -79,8 +79,4 @@ pub(super) fn binding_document(binding: &wire::PolicyBinding) -> Value {
         "shadow": binding.shadow,
         "time": time(binding.time_ms),
     })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -3,16 +3,15 @@
 use std::{
     num::NonZeroU16,
     ops::Range,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use antidote::Mutex;
 use cpal::{FromSample, SizedSample};
 
 use super::{
     START_TIMEOUT, ShouldStop,
     claim::Claim,
-    lock,
     timeline::{FOLLOW_UP_SECONDS, Timeline},
 };
 use crate::{
@@ -105,7 +104,7 @@ impl Session {
 
     /// Call it before the streams start. `play` has the rate of the output, and `rate` is that of the input.
     pub(super) fn prepare(&self, play: Option<Sound>, rate: u32, length: Duration, reports_xruns: bool) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         let count = sample_count(length, rate);
         (state.play, state.rate, state.capture_count, state.reports_xruns) = (play, rate, count, reports_xruns);
         let track = |_| Track { samples: Vec::with_capacity(count), is_clipped: false };
@@ -114,26 +113,26 @@ impl Session {
 
     /// Keeps `claim` until [`Self::release_claim`], unless the exchange has already ended.
     pub(super) fn keep_claim(&self, claim: Claim) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         state.claim = state.end.is_none().then_some(claim);
     }
 
     pub(super) fn release_claim(&self) {
-        lock(&self.state).claim = None;
+        self.state.lock().claim = None;
     }
 
     pub(super) fn set_open(&self) {
-        lock(&self.state).is_open = true;
+        self.state.lock().is_open = true;
     }
 
     /// Notes an underrun or overrun.
     pub(super) fn note_xrun(&self) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         state.has_xrun |= state.has_started && state.end.is_none();
     }
 
     pub(super) fn fail(&self, reason: String) {
-        lock(&self.state).fail(reason);
+        self.state.lock().fail(reason);
     }
 
     /// Waits for the end of the exchange.
@@ -142,7 +141,7 @@ impl Session {
         let mut deadline = Instant::now() + START_TIMEOUT;
         loop {
             std::thread::sleep(STOP_INTERVAL);
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if let Some(track) = state.tracks.first().filter(|track| track.samples.len() > shown_count) {
                 sink(state.rate, &track.samples[shown_count..]);
                 (shown_count, deadline) = (track.samples.len(), Instant::now() + STALL_TIMEOUT);
@@ -161,7 +160,7 @@ impl Session {
     /// The output callback. It checks for a stop itself, so a process that wakes from a freeze fills no more periods.
     pub(super) fn fill<T: SizedSample + FromSample<f32>>(&self, buffer: &mut [T], channels: usize) {
         buffer.fill(T::EQUILIBRIUM);
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         if (self.should_stop)() {
             state.interrupt();
         }
@@ -179,7 +178,7 @@ impl Session {
     where
         f32: FromSample<T>,
     {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         state.is_listening = state.is_open;
         if state.end.is_some() {
             return;

@@ -1,8 +1,7 @@
 //! A scorer that is a Python function. The thread that waits for the comparison takes each sample and answers it, so
 //! that no Rust thread calls into Python.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use antidote::{Mutex, MutexGuard};
 use arqon_replay::{Scorer, ScorerError};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -19,7 +18,7 @@ pub struct FunctionScorer {
 
 impl FunctionScorer {
     pub fn question(&self) -> MutexGuard<'_, Option<Question>> {
-        self.question.lock().unwrap_or_else(PoisonError::into_inner)
+        self.question.lock()
     }
 }
 

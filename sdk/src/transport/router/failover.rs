@@ -17,15 +17,16 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, MutexGuard, Weak, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
+use antidote::MutexGuard;
 use arqon_proto::wire::{self, frame::Body};
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Router, lock};
+use super::Router;
 use crate::{
     error::Error,
     limits,
@@ -83,7 +84,7 @@ impl Nodes {
 impl Router {
     /// A Shield's clients share what each of them finds out.
     fn shared_nodes(&self) -> MutexGuard<'_, Nodes> {
-        lock(&self.parent.as_deref().unwrap_or(self).nodes)
+        self.parent.as_deref().unwrap_or(self).nodes.lock()
     }
 
     pub(super) fn is_suspect(&self, address: &Address) -> bool {
@@ -109,7 +110,7 @@ impl Router {
 
     /// Sorts suspect servers last, and otherwise connected ones first.
     fn rank(&self, address: &Address) -> (bool, bool) {
-        let is_open = lock(&self.connections).get(address).and_then(|cell| cell.get()).is_some_and(|it| it.is_alive());
+        let is_open = self.connections.lock().get(address).and_then(|cell| cell.get()).is_some_and(|it| it.is_alive());
         (self.is_suspect(address), !is_open)
     }
 
@@ -124,7 +125,7 @@ impl Router {
         self.shared_nodes().discovered = peers.chain([address.clone()]).collect();
         link.is_isolated.store(welcome.isolated, Ordering::Relaxed);
         if !welcome.isolated {
-            lock(&self.nodes).closes.remove(&welcome.node);
+            self.nodes.lock().closes.remove(&welcome.node);
         }
         tokio::spawn(Watch { router: self.this.clone(), link: link.clone(), node: welcome.node }.run());
     }
@@ -177,7 +178,7 @@ impl Router {
 
     /// Why a request has timed out. Without a quorum, its `last_error` alone would blame a single node.
     pub(crate) fn timeout_reason(&self, last_error: &str) -> String {
-        let connections = lock(&self.connections);
+        let connections = self.connections.lock();
         let open = Vec::from_iter(connections.values().filter_map(|cell| cell.get()).filter(|it| it.is_alive()));
         match open.iter().map(|it| it.address().as_str()).min() {
             Some(server) if open.iter().all(|it| it.is_isolated()) => format!(
@@ -272,10 +273,10 @@ impl Watch {
             let router = self.router.upgrade()?;
             router.set_suspect(&link.address, is_isolated);
             if !is_isolated {
-                lock(&router.nodes).closes.remove(&self.node);
+                router.nodes.lock().closes.remove(&self.node);
             } else if link.has_pending()
                 && let Some(checked) = Box::pin(self.inquire()).await
-                && lock(&router.nodes).should_close(self.node, checked.led_count, Instant::now())
+                && router.nodes.lock().should_close(self.node, checked.led_count, Instant::now())
             {
                 return Some("it is cut off from the other nodes");
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
 
-use super::{Router, lock};
+use super::Router;
 use crate::{error::Error, options::Address};
 
 /// Keeps a gateway from polling in a tight loop while a server fails, or servers disagree about a stop.
@@ -87,7 +87,7 @@ impl Router {
             let response = connection.exchange(Body::Renew(renew.clone()), &[], deadline).await;
             if let Ok(response @ (Body::Settled(_), _)) = response {
                 if let Address::Tcp(leader) = server {
-                    lock(&self.topic_slot(&renew.topic).leaders).insert(renew.partition, leader.clone());
+                    self.topic_slot(&renew.topic).leaders.lock().insert(renew.partition, leader.clone());
                 }
                 return response;
             }

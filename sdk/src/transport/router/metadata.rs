@@ -2,9 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
 
+use antidote::Mutex;
 use arqon_proto::wire;
 use tokio::{
     sync::OnceCell,
@@ -12,7 +13,7 @@ use tokio::{
 };
 use wire::{ErrorCode, frame::Body};
 
-use super::{Router, Target, lock, unreachable};
+use super::{Router, Target, unreachable};
 use crate::{
     error::{Error, invalid_name, timed_out},
     limits,
@@ -72,7 +73,7 @@ impl Router {
         };
         if !slot.description.get().is_some_and(is_known) {
             let slot = TopicSlot { description: OnceCell::new_with(Some(now.clone())), ..Default::default() };
-            lock(&self.topics).insert(topic.to_owned(), Arc::new(slot));
+            self.topics.lock().insert(topic.to_owned(), Arc::new(slot));
         }
         Ok(now)
     }
@@ -82,7 +83,7 @@ impl Router {
         let slot = self.topic_slot(topic);
         let now = Instant::now();
         let next = now + limits::METADATA_REFRESH_INTERVAL;
-        let mut due = lock(&slot.refresh_due);
+        let mut due = slot.refresh_due.lock();
         if *due.get_or_insert(next) <= now {
             *due = Some(next);
             let router = self.clone();
@@ -163,7 +164,7 @@ impl Router {
 
     fn record_partition_count(&self, description: &wire::TopicDescription) {
         let id = &description.topic_id;
-        let mut counts = lock(&self.partition_counts);
+        let mut counts = self.partition_counts.lock();
         if let Some(count) = counts.get_mut(id) {
             *count = description.partitions.len().max(*count);
         } else if !id.is_empty() {
@@ -185,7 +186,7 @@ impl Router {
     }
 
     pub(super) fn topic_slot(&self, topic: &str) -> Arc<TopicSlot> {
-        let mut topics = lock(&self.topics);
+        let mut topics = self.topics.lock();
         if let Some(slot) = topics.get(topic) {
             return slot.clone();
         }
@@ -197,7 +198,7 @@ impl Router {
 
     /// The cached topic metadata, if any.
     pub(crate) fn cached_topic(&self, topic: &str) -> Option<Arc<wire::TopicDescription>> {
-        lock(&self.topics).get(topic)?.description.get().cloned()
+        self.topics.lock().get(topic)?.description.get().cloned()
     }
 
     /// Describes the results topic of `jobs`. What was cached for an earlier queue of that name is not used, because
@@ -209,7 +210,7 @@ impl Router {
         let name = &jobs.results_topic;
         if self.topic_slot(name).jobs_topic_id != jobs.topic_id {
             let slot = TopicSlot { jobs_topic_id: jobs.topic_id.clone(), ..Default::default() };
-            lock(&self.topics).insert(name.clone(), Arc::new(slot));
+            self.topics.lock().insert(name.clone(), Arc::new(slot));
         }
         match self.cached_topic(name) {
             Some(topic) => Ok(topic),
@@ -219,7 +220,7 @@ impl Router {
 
     /// What [`Self::describe_results`] would return without a request.
     pub(crate) fn cached_results(&self, jobs: &wire::TopicDescription) -> Option<Arc<wire::TopicDescription>> {
-        let topics = lock(&self.topics);
+        let topics = self.topics.lock();
         topics.get(&jobs.results_topic).filter(|slot| slot.jobs_topic_id == jobs.topic_id)?.description.get().cloned()
     }
 
@@ -231,7 +232,7 @@ impl Router {
     }
 
     pub(crate) fn forget_topic(&self, topic: &str) {
-        lock(&self.topics).remove(topic);
+        self.topics.lock().remove(topic);
     }
 
     pub(super) async fn partition(&self, topic: &str, partition: u32) -> Result<wire::PartitionDescription, Error> {
@@ -244,7 +245,7 @@ impl Router {
             self.preferred.fetch_add(1, Ordering::Relaxed);
             description = Box::pin(self.refresh_topic(topic)).await?;
         }
-        let count = lock(&self.partition_counts).get(&description.topic_id).copied().unwrap_or_default();
+        let count = self.partition_counts.lock().get(&description.topic_id).copied().unwrap_or_default();
         match description.partitions.iter().find(|known| known.partition == partition) {
             Some(known) => Ok(known.clone()),
             None if (partition as usize) < count => Err(Error::Unreachable {
@@ -265,7 +266,7 @@ impl Router {
     pub(crate) fn learn(&self, target: &Target, error: &Error) {
         let Target::Leader { topic, partition } = target else { return };
         if let Some(leader) = named_leader(error) {
-            lock(&self.topic_slot(topic).leaders).insert(*partition, leader.to_owned());
+            self.topic_slot(topic).leaders.lock().insert(*partition, leader.to_owned());
         } else if classify(error) != RetryClass::Fatal
             && !matches!(error.code(), Some(ErrorCode::Overloaded | ErrorCode::RateLimitExceeded))
         {

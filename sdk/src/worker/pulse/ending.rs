@@ -1,10 +1,8 @@
 //! The end of a pulse: runs the silence hook if that is needed, and reports the outcome to the leader.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::wire::{self, frame::Body};
 use tokio::{
     sync::oneshot,

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use ring::{digest, hmac};
 
-use super::encoding::hex;
 use super::time::iso_8601;
 use super::url::Url;
 use super::{Value, json};
@@ -48,7 +47,7 @@ fn sign(key: &[u8], text: &str) -> Vec<u8> {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
+    hex::encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }
 
 pub(super) fn sign_req(operands: &[Value]) -> Option<Value> {
@@ -103,7 +102,7 @@ pub(super) fn sign_req(operands: &[Value]) -> Option<Value> {
     let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(canonical.as_bytes()));
     let parts = [day, region, service, "aws4_request"];
     let key = parts.into_iter().fold(format!("AWS4{secret_key}").into_bytes(), |key, part| sign(&key, part));
-    let signature = hex(&sign(&key, &string_to_sign));
+    let signature = hex::encode(&sign(&key, &string_to_sign));
     let authorization =
         format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={names},Signature={signature}");
 

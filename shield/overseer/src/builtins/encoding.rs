@@ -14,17 +14,6 @@ const CONFIG: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, CONFIG);
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, CONFIG);
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-pub(super) fn unhex(digits: &[u8]) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, rest) = digits.as_chunks::<2>();
-    let bytes = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect::<Option<_>>()?;
-    rest.is_empty().then_some(bytes)
-}
-
 /// Decodes base64url as used in JWTs. Padding is optional, and line breaks are ignored.
 pub(super) fn decode_base64url(text: &str) -> Option<Vec<u8>> {
     let padding = match text.len() % 4 {
@@ -44,13 +33,13 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
 
 pub(super) fn encode_hex(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    Some(hex(text.as_bytes()).into())
+    Some(hex::encode(text.as_bytes()).into())
 }
 
 /// Undefined if the bytes are not valid UTF-8, because they cannot be passed to the module.
 pub(super) fn decode_hex(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    String::from_utf8(unhex(text.as_bytes())?).ok().map(Value::from)
+    String::from_utf8(hex::decode(text.as_bytes()).ok()?).ok().map(Value::from)
 }
 
 pub(super) fn encode_base64url(operands: &[Value]) -> Option<Value> {

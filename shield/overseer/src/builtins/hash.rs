@@ -4,11 +4,10 @@ use md5::{Digest, Md5};
 use ring::{digest, hmac};
 
 use super::Value;
-use super::encoding::hex;
 
 pub(super) fn md5(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    Some(hex(&Md5::digest(text)).into())
+    Some(hex::encode(&Md5::digest(text)).into())
 }
 
 pub(super) fn sha1(operands: &[Value]) -> Option<Value> {
@@ -21,7 +20,7 @@ pub(super) fn sha256(operands: &[Value]) -> Option<Value> {
 
 fn hash(operands: &[Value], algorithm: &'static digest::Algorithm) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    Some(hex(digest::digest(algorithm, text.as_bytes()).as_ref()).into())
+    Some(hex::encode(digest::digest(algorithm, text.as_bytes()).as_ref()).into())
 }
 
 pub(super) fn hmac_md5(operands: &[Value]) -> Option<Value> {
@@ -34,7 +33,7 @@ pub(super) fn hmac_md5(operands: &[Value]) -> Option<Value> {
     }
     let inner = Md5::new().chain_update(block.map(|byte| byte ^ 0x36)).chain_update(text).finalize();
     let outer = Md5::new().chain_update(block.map(|byte| byte ^ 0x5c)).chain_update(inner).finalize();
-    Some(hex(&outer).into())
+    Some(hex::encode(&outer).into())
 }
 
 pub(super) fn hmac_sha1(operands: &[Value]) -> Option<Value> {
@@ -52,7 +51,7 @@ pub(super) fn hmac_sha512(operands: &[Value]) -> Option<Value> {
 fn sign(operands: &[Value], algorithm: hmac::Algorithm) -> Option<Value> {
     let [Value::String(text), Value::String(key)] = operands else { return None };
     let key = hmac::Key::new(algorithm, key.as_bytes());
-    Some(hex(hmac::sign(&key, text.as_bytes()).as_ref()).into())
+    Some(hex::encode(hmac::sign(&key, text.as_bytes()).as_ref()).into())
 }
 
 pub(super) fn hmac_equal(operands: &[Value]) -> Option<Value> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::encoding::{decode_base64url, encode_url_safe, hex};
+use super::encoding::{decode_base64url, encode_url_safe};
 use super::keys::{PublicKey, VerifyingKey, is_algorithm, signing_key, verifying_keys};
 use super::operand::object;
 use super::{Number, Value, json};
@@ -60,7 +60,7 @@ pub(super) fn decode(operands: &[Value]) -> Option<Value> {
         let token = Token::parse(&text)?;
         let payload = decode_base64url(token.payload)?;
         if token.text("cty")? != "JWT" {
-            let signature = hex(&token.signature()?);
+            let signature = hex::encode(&token.signature()?);
             let payload = Value::Object(members(&payload)?);
             return Some(Value::Array(vec![Value::Object(token.header), payload, signature.into()]));
         }

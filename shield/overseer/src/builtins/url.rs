@@ -60,7 +60,7 @@ fn unescape(text: &str, component: Component) -> Option<String> {
         rest = tail;
         match byte {
             b'%' => {
-                let byte = super::encoding::unhex(tail.get(..2)?)?[0];
+                let byte = hex::decode(tail.get(..2)?).ok()?[0];
                 if component == Component::Host && byte < 0x80 && &tail[..2] != b"25" {
                     return None;
                 }

@@ -1,10 +1,8 @@
 //! Queues records and writes them to the audit topic, in order and at least once.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{AUDIT_TOPIC, Batch, BatchBuilder, Compression, Record, SYSTEM_TENANT, wire};
 use arqon_spine_core::error::{Error, ErrorKind, error};
 use prometheus_client::{metrics::gauge::Gauge, registry::Registry};
@@ -50,7 +48,7 @@ impl Writer {
     pub(super) async fn write(&self, record: Record, wait: Duration) -> bool {
         let Ok(permit) = self.sender.try_reserve() else { return false };
         let now = Instant::now();
-        let since = *self.writing_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.writing_since.lock();
         let deadline = (now + wait).min(since.unwrap_or(now) + STORE_TIMEOUT);
         let (reply, stored) = oneshot::channel();
         self.pending.inc();
@@ -59,8 +57,8 @@ impl Writer {
     }
 
     pub(super) async fn run(&self) {
-        let Some(mut receiver) = self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
-        let set_since = |since| *self.writing_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+        let Some(mut receiver) = self.receiver.lock().take() else { return };
+        let set_since = |since| *self.writing_since.lock() = since;
         let mut queued = Vec::new();
         while receiver.recv_many(&mut queued, BATCH_COUNT_MAX).await > 0 {
             let mut builder = BatchBuilder::new();

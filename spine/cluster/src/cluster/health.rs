@@ -7,13 +7,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::NodeId;
 use arqon_spine_core::{clock::Clock, peer::status::HealthReport};
 use arqon_storage::{Space, SpaceState, Store};
@@ -83,12 +81,12 @@ impl Health {
 
     /// Whether `node` is eligible for leadership, according to its last report.
     pub(crate) fn may_lead(&self, node: NodeId) -> bool {
-        !self.lock_others().get(&node).is_some_and(|peer| peer.is_skewed || peer.is_disk_low || peer.is_slow)
+        !self.others.lock().get(&node).is_some_and(|peer| peer.is_skewed || peer.is_disk_low || peer.is_slow)
     }
 
     /// False only if `node` has recently reported that none of its replicas is quarantined.
     pub(super) fn may_have_quarantined(&self, node: NodeId) -> bool {
-        self.lock_others().get(&node).and_then(|peer| peer.has_quarantined).unwrap_or(true)
+        self.others.lock().get(&node).and_then(|peer| peer.has_quarantined).unwrap_or(true)
     }
 
     /// Builds this node's health report.
@@ -118,7 +116,7 @@ impl Health {
         if !self.is_any_disk_low.load(Relaxed) {
             return None;
         }
-        let others = self.lock_others();
+        let others = self.others.lock();
         let is_disk_low = |node: &&NodeId| **node != self.node && others.get(node).is_some_and(|peer| peer.is_disk_low);
         let low: Vec<String> = nodes.iter().filter(is_disk_low).map(ToString::to_string).collect();
         // A node that is down stores nothing either.
@@ -130,7 +128,7 @@ impl Health {
     /// The bytes above the reserve that this node and a quorum of `nodes` can still store, without nodes that are down.
     pub fn disk_headroom(&self, nodes: &[NodeId]) -> i64 {
         let own = self.store.headroom();
-        let others = self.lock_others();
+        let others = self.others.lock();
         let mut sizes = Vec::from_iter(nodes.iter().filter_map(|node| Some(others.get(node)?.disk_headroom)));
         sizes.sort_unstable();
         sizes.into_iter().rev().take(nodes.len() / 2).fold(own, i64::min)
@@ -161,14 +159,10 @@ impl Health {
         problems
     }
 
-    fn lock_others(&self) -> MutexGuard<'_, HashMap<NodeId, PeerHealth>> {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the other nodes' reports and checks the local clock against them. The cluster has `node_count` nodes.
     pub(super) fn record(&self, reports: Vec<(NodeId, PeerHealth)>, node_count: usize) {
         let times = {
-            let mut others = self.lock_others();
+            let mut others = self.others.lock();
             others.extend(reports);
             others.retain(|_, peer| peer.time.at.elapsed() < REPORT_TTL);
             self.is_any_disk_low.store(others.values().any(|peer| peer.is_disk_low), Relaxed);

@@ -1,12 +1,7 @@
 //! Returns leadership to the preferred leaders, which `balance.rs` chooses, and transfers it on request and at
 //! shutdown. While a queue's preferred leader is unavailable, its results follow the leader of its jobs.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
 use arqon_proto::{GroupId, NodeId, wire};
 use arqon_raft::Group;
@@ -58,7 +53,7 @@ pub async fn restore_preferred_leaders(router: Arc<Router>, health: Arc<Health>,
                 && router.client_address(*node).is_some_and(|address| has_domain_name(&address))
         });
         let awaiting_dns = awaiting_dns.collect();
-        *health.awaiting_dns.lock().unwrap_or_else(PoisonError::into_inner) = awaiting_dns;
+        *health.awaiting_dns.lock() = awaiting_dns;
         unavailable_since = router
             .others()
             .into_iter()
@@ -84,7 +79,7 @@ fn has_domain_name(address: &str) -> bool {
 }
 
 fn awaits_dns(health: &Health, node: NodeId) -> bool {
-    health.awaiting_dns.lock().unwrap_or_else(PoisonError::into_inner).contains(&node)
+    health.awaiting_dns.lock().contains(&node)
 }
 
 /// Makes the nodes without a replica look for the new leaders.

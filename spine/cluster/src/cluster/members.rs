@@ -16,10 +16,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{GroupId, NodeId, ReplicaId, wire};
 use arqon_raft::{Group, MembersStep, WantedMembers};
 use arqon_spine_core::peer::status::{LostReplica, Progress, Report};
@@ -63,7 +64,7 @@ impl Membership {
     }
 
     pub(super) fn moves(&self) -> Vec<Progress> {
-        self.moves.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.moves.lock().values().cloned().collect()
     }
 
     /// Changes members until stopped.
@@ -108,7 +109,6 @@ impl Membership {
         let waiting: Vec<u64> = self
             .moves
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .values()
             .filter(|progress| progress.phase == PHASE_WAITING)
             .map(|progress| progress.group)
@@ -193,12 +193,12 @@ impl Membership {
             Err(cause) => (cause.to_string(), 0),
         };
         let progress = Progress { group: id.0, phase, behind };
-        self.moves.lock().unwrap_or_else(PoisonError::into_inner).insert(id, progress);
+        self.moves.lock().insert(id, progress);
     }
 
     // Stops reporting moves that have finished, or whose partition is now led elsewhere.
     fn prune_moves(&self, state: &MetadataState) {
-        let mut moves = self.moves.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut moves = self.moves.lock();
         moves.retain(|group, _| {
             let is_moving = |at: &wire::PartitionPlacement| at.group == group.0 && !at.target.is_empty();
             let moving = state.topics().flat_map(|topic| &topic.partitions).any(is_moving);

@@ -16,13 +16,9 @@
 //! A node that cannot reach a quorum asks each peer and reports the results: it may have been removed, or its
 //! certificate may be rejected. The administrator will look for the cause here, since the peers only see a node down.
 
-use std::{
-    collections::HashMap,
-    fmt::Write as _,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt::Write as _, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{GroupId, NodeId, RaftIndex, wire};
 use arqon_raft::{ForwardError, Group};
 use arqon_spine_core::{
@@ -106,11 +102,7 @@ impl Readiness {
             has_caught_up: false,
             lags: None,
         };
-        Self { router, capacity, origin, stopping, last_check: last_check.into() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LastCheck> {
-        self.last_check.lock().unwrap_or_else(PoisonError::into_inner)
+        Self { router, capacity, origin, stopping, last_check: Mutex::new(last_check) }
     }
 
     /// This node's TLS certificates, if configured.
@@ -120,7 +112,7 @@ impl Readiness {
 
     /// Why no quorum responds, if none does.
     fn isolation(&self) -> Option<String> {
-        let last_check = self.lock();
+        let last_check = self.last_check.lock();
         last_check.isolation.clone().filter(|_| !last_check.has_quorum())
     }
 
@@ -150,7 +142,7 @@ impl Readiness {
         if published.state.nodes().is_empty() || published.lease_keys.is_empty() {
             return Some("the cluster is not bootstrapped yet".to_owned());
         }
-        if !self.lock().has_quorum() {
+        if !self.last_check.lock().has_quorum() {
             return Some("waiting for a response from a quorum".to_owned());
         }
         if let Some(problem) = self.membership_problem() {
@@ -168,7 +160,7 @@ impl Readiness {
         if let Some(replacements_in_progress) = self.replacements_in_progress(&published.state) {
             return Some(replacements_in_progress);
         }
-        let last_check = self.lock();
+        let last_check = self.last_check.lock();
         (!last_check.has_caught_up)
             .then(|| last_check.lags.clone().unwrap_or_else(|| "replicas are catching up".to_owned()))
     }
@@ -202,7 +194,7 @@ impl Readiness {
                 let started = Instant::now();
                 self.check(&reports).await;
                 // `not_ready` visits every replica.
-                let may_pause = self.lock().has_passed_since(started) || self.not_ready().is_none();
+                let may_pause = self.last_check.lock().has_passed_since(started) || self.not_ready().is_none();
                 sleep(if may_pause { READY_INTERVAL } else { UNREADY_INTERVAL }).await;
             }
         };
@@ -215,23 +207,23 @@ impl Readiness {
     async fn check(&self, reports: &Reports) {
         if timeout(QUORUM_TIMEOUT, self.router.metadata.refresh()).await == Ok(true) {
             let was_isolated = {
-                let mut last_check = self.lock();
+                let mut last_check = self.last_check.lock();
                 (last_check.quorum_at, last_check.has_had_quorum) = (Instant::now(), true);
                 last_check.isolation.take().is_some()
             };
             if was_isolated {
                 tracing::info!("a quorum is reachable again");
             }
-            if !self.lock().has_caught_up {
+            if !self.last_check.lock().has_caught_up {
                 self.check_replicas(reports).await;
             }
-        } else if self.lock().quorum_at.elapsed() >= DIAGNOSIS_DELAY {
+        } else if self.last_check.lock().quorum_at.elapsed() >= DIAGNOSIS_DELAY {
             let isolation = self.diagnose_isolation().await;
-            let is_new = isolation.is_some() && self.lock().isolation != isolation;
+            let is_new = isolation.is_some() && self.last_check.lock().isolation != isolation;
             if let (true, Some(reason)) = (is_new, &isolation) {
                 tracing::error!(reason, "this node is cut off from the cluster");
             }
-            self.lock().isolation = isolation;
+            self.last_check.lock().isolation = isolation;
         }
     }
 
@@ -242,7 +234,7 @@ impl Readiness {
             return;
         }
         if published.state.lacks_settings(&reports.settings) {
-            self.lock().lags = Some("the node's settings are not recorded in the metadata yet".to_owned());
+            self.last_check.lock().lags = Some("the node's settings are not recorded in the metadata yet".to_owned());
             return;
         }
         let reports = reports.collect().await;
@@ -251,7 +243,7 @@ impl Readiness {
             return;
         }
         let open = self.router.replicas.open();
-        let mut last_check = self.lock();
+        let mut last_check = self.last_check.lock();
         let lags = open.iter().find_map(|partition| self.lag(partition, &reports, &mut last_check.goals));
         last_check.has_caught_up = lags.is_none() && self.replacements_in_progress(&published.state).is_none();
         if last_check.has_caught_up {

@@ -10,11 +10,9 @@
 //! The wall clock here is the median of all nodes' clocks if the local one is wrong. Between clock checks it follows
 //! the monotonic clock: a jump is trusted only once a check has confirmed it.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError, RwLock},
-    time::Duration,
-};
+use std::time::Duration;
 
+use antidote::{Mutex, RwLock};
 use arqon_proto::{
     NodeId,
     planted::{self, Bug},
@@ -85,14 +83,14 @@ impl NodeClock {
         let started = Instant::now();
         let held = HeldTime::at_startup(saved, wall_ms);
         let reading = Reading { at: started, trusted_ms: wall_ms, held, assessment: ClockAssessment::default() };
-        let watch = ClockWatch::new(wall_ms, Duration::ZERO).into();
-        let this = Self { node, clock, store, started, watch, reading: reading.into(), saved: None.into() };
+        let watch = Mutex::new(ClockWatch::new(wall_ms, Duration::ZERO));
+        let this = Self { node, clock, store, started, watch, reading: RwLock::new(reading), saved: None.into() };
         this.doubt_problem().inspect(|problem| tracing::warn!("{problem}"));
         this
     }
 
     fn reading(&self) -> Reading {
-        *self.reading.read().unwrap_or_else(PoisonError::into_inner)
+        *self.reading.read()
     }
 
     fn times(&self) -> Times {
@@ -194,13 +192,9 @@ impl NodeClock {
         })
     }
 
-    fn lock_watch(&self) -> MutexGuard<'_, ClockWatch> {
-        self.watch.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Checks the local clock against the `others`. With this node they are a majority if `has_majority`.
     pub(super) fn check(&self, others: &[PeerTime], has_majority: bool) {
-        let mut watch = self.lock_watch();
+        let mut watch = self.watch.lock();
         let before = self.reading();
         let own_ms = self.clock.now_ms();
         let ahead_ms =
@@ -222,7 +216,7 @@ impl NodeClock {
     }
 
     fn publish(&self, before: &Reading, reading: Reading) {
-        *self.reading.write().unwrap_or_else(PoisonError::into_inner) = reading;
+        *self.reading.write() = reading;
         match (before.held.doubt, self.doubt_problem()) {
             (None, Some(problem)) => tracing::error!("the clock has jumped; {problem}"),
             (Some(_), None) => tracing::info!("the time is no longer in doubt"),
@@ -242,7 +236,7 @@ impl NodeClock {
     /// VALIDATION_ERROR if the clock shows another time now.
     pub async fn accept(&self, shown_ms: u64) -> Result<(), Error> {
         {
-            let mut watch = self.lock_watch();
+            let mut watch = self.watch.lock();
             let before = self.reading();
             let Some(wire::TimeDoubt { clock_ms, .. }) = self.doubt() else { return Ok(()) };
             if clock_ms.abs_diff(shown_ms) > ACCEPT_MS_MAX {

@@ -5,13 +5,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::NodeId;
 use tokio::time::Instant;
 
@@ -43,7 +41,7 @@ impl TokenKeys {
 
     /// Records the other nodes' reports. Older versions report no keys.
     pub(crate) fn record(&self, reports: Vec<(NodeId, Vec<u64>)>) {
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self.others.lock();
         let now = Instant::now();
         others.extend(reports.into_iter().filter(|(_, keys)| !keys.is_empty()).map(|(node, keys)| (node, (now, keys))));
         others.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);

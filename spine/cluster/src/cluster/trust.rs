@@ -3,12 +3,9 @@
 //! Open connections are not verified again. A host that has missed a new CA would therefore look healthy until the next
 //! restart cuts it off, so each node keeps opening a new connection to each peer.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::NodeId;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -56,12 +53,12 @@ impl Trust {
         };
         let peers = self.router.others().into_iter().filter(|_| self.has_tls);
         let problems: BTreeMap<_, _> = join_all(peers.map(check)).await.into_iter().flatten().collect();
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&problems);
+        self.problems.lock().clone_from(&problems);
         problems
     }
 
     /// The lines of the last check.
     pub(super) fn problems(&self) -> Vec<String> {
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.problems.lock().values().cloned().collect()
     }
 }

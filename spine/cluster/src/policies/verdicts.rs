@@ -1,12 +1,9 @@
 //! Publishes policy verdicts to a topic for each tenant, without payloads. Each allowed batch is reported separately;
 //! repeated blocks are aggregated into one event with a count.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{
     BatchBuilder, Compression, EventType, Record, VERDICTS_TOPIC, VerdictSums,
     wire::{self, Verdicts},
@@ -35,7 +32,7 @@ impl VerdictLog {
         if verdicts.is_empty() {
             return;
         }
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let of_tenant = waiting.entry(tenant.to_owned()).or_default();
         verdicts.into_iter().for_each(|entry| of_tenant.add(entry));
         drop(waiting);
@@ -43,7 +40,7 @@ impl VerdictLog {
     }
 
     fn take(&self) -> HashMap<String, VerdictSums> {
-        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.waiting.lock())
     }
 
     /// Writes verdicts as they come, until the node stops.
@@ -78,7 +75,7 @@ async fn write_to(router: &Router, tenant: &str, builder: BatchBuilder) -> Resul
 }
 
 fn record_of(verdicts: &Verdicts) -> Record {
-    let hash: String = verdicts.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(&verdicts.hash);
     let mut document = json!({
         "verdict": verdicts.verdict().as_str_name().trim_start_matches("VERDICT_"),
         "topic": verdicts.topic,

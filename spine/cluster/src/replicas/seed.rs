@@ -1,9 +1,6 @@
 //! Downloads the first state of the replicas of a restored topic. Other replicas never wait for that.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_archive::ErrorKind;
 use arqon_proto::{GroupId, NodeId, Offset, RaftIndex, ReplicaId, Term, wire};
@@ -40,13 +37,13 @@ enum Failure {
 
 impl Replicas {
     pub(super) fn is_seeding(&self) -> bool {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         local.values().any(|local| matches!(local, LocalReplicaState::Seeding { .. }))
     }
 
     /// One line for each seed whose last download has failed.
     pub(super) fn seed_problems(&self) -> Vec<String> {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         let problem = |local: &LocalReplicaState| match local {
             LocalReplicaState::Seeding { problem, .. } => problem.clone(),
             _ => None,
@@ -83,7 +80,7 @@ impl Replicas {
     }
 
     fn next_waiting(&self, state: &MetadataState) -> Vec<Waiting> {
-        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.read();
         let mut waiting = Vec::new();
         for topic in state.topics() {
             for (index, placement) in topic.partitions.iter().enumerate() {
@@ -104,7 +101,7 @@ impl Replicas {
 
     fn record_failure(&self, waiting: &Waiting, failure: &Failure) {
         let replica = waiting.replica;
-        let mut local = self.local.write().unwrap_or_else(PoisonError::into_inner);
+        let mut local = self.local.write();
         let Some(local) = local.get_mut(&waiting.group).filter(|local| local.replica() == replica) else { return };
         let (Failure::Unavailable(cause) | Failure::Lost(cause)) = failure;
         let reason = format!("{}: cannot download its restored state: {cause}", waiting.name);

@@ -1,6 +1,6 @@
 //! The local part of recovering a partition from its surviving replica.
 
-use std::{io, sync::PoisonError};
+use std::io;
 
 use arqon_proto::{GroupId, ReplicaId, wire};
 use arqon_raft::{OfflineReplica, run_blocking};
@@ -56,7 +56,7 @@ impl Replicas {
     pub(super) async fn force_survivors(&self, state: &MetadataState) {
         for partition in Vec::from_iter(self.unforced_survivors(state)) {
             let group = partition.group_id();
-            self.local.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+            self.local.write().remove(&group);
             match self.force(partition).await {
                 Ok(()) => tracing::warn!(group = group.0, "a partition continues from the replica on this node alone"),
                 Err(error) => tracing::error!(group = group.0, %error, "cannot recover a partition; will retry"),

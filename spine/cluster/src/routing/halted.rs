@@ -4,26 +4,29 @@
 //! committed, and only sees a partition without a leader. Nodes therefore report their halted replicas in every health
 //! check, and each of them can tell clients that the partition is stopped once no quorum is left.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{PoisonError, RwLock, RwLockReadGuard},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use antidote::{RwLock, RwLockReadGuard};
 use arqon_proto::{GroupId, NodeId, wire};
 
 use super::Router;
 
 /// The groups whose replica is halted, by node, as each node reported last. Nodes without any are absent.
-#[derive(Default)]
 pub struct HaltedReplicas(RwLock<BTreeMap<NodeId, BTreeSet<u64>>>);
+
+impl Default for HaltedReplicas {
+    fn default() -> Self {
+        Self(RwLock::new(BTreeMap::new()))
+    }
+}
 
 impl HaltedReplicas {
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, BTreeSet<u64>>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     pub(crate) fn note(&self, node: NodeId, groups: &[u64]) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.write();
         match groups {
             [] => known.remove(&node),
             groups => known.insert(node, groups.iter().copied().collect()),

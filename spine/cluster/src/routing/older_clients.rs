@@ -6,10 +6,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{Session, TopicClass, WorkRequestId, wire};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
@@ -30,10 +31,6 @@ const NAME_LENGTH_MAX: usize = 64;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The reason with which the SDK returns a job that the application has not settled.
 const DROPPED_REASON: &str = "dropped by its worker";
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// What one session shows of its client's cache, by the id of the results topic.
 type Uses = Mutex<BTreeMap<u64, Use>>;
@@ -62,7 +59,7 @@ struct Sessions {
 impl OlderClients {
     /// Serves [`GetClientCaches`].
     pub fn report(&self, request: &CachesRequest) -> CachedTopics {
-        let mut sessions = lock(&self.0);
+        let mut sessions = self.0.lock();
         if !request.barred.is_empty() {
             sessions.barred.insert(request.topic_id, request.barred.clone());
             return CachedTopics::default();
@@ -70,7 +67,7 @@ impl OlderClients {
         let open = sessions.open.values().map(|uses| (uses, true));
         let all = open.chain(sessions.ended.iter().map(|uses| (uses, false)));
         let caches = all.filter_map(|(uses, is_connected)| {
-            let mut uses = lock(uses);
+            let mut uses = uses.lock();
             let is_wanted = |used: &&mut Use| request.client_id.is_none_or(|id| id == used.cached.client_id);
             let used = uses.get_mut(&request.topic_id).filter(is_wanted)?;
             // The last refresh may have gone to a node that lagged, or that has restarted since.
@@ -165,7 +162,7 @@ pub struct ClientCache {
 impl ClientCache {
     pub fn open(router: Arc<Router>, hello: &wire::Hello) -> Self {
         let uses = Arc::<Uses>::default();
-        let mut sessions = lock(&router.older_clients.0);
+        let mut sessions = router.older_clients.0.lock();
         sessions.opened_count += 1;
         let number = sessions.opened_count;
         sessions.open.insert(number, uses.clone());
@@ -176,8 +173,8 @@ impl ClientCache {
     }
 
     pub fn close(&self) {
-        let mut sessions = lock(&self.router.older_clients.0);
-        let ended = sessions.open.remove(&self.number).filter(|uses| !lock(uses).is_empty());
+        let mut sessions = self.router.older_clients.0.lock();
+        let ended = sessions.open.remove(&self.number).filter(|uses| !uses.lock().is_empty());
         sessions.ended.extend(ended);
         if sessions.ended.len() > ENDED_COUNT_MAX {
             sessions.ended.pop_front();
@@ -191,7 +188,7 @@ impl ClientCache {
             let cached = CachedTopic { client_id: self.client_id, program, started_count, ..Default::default() };
             Use { cached, refreshed_count: 0, acked_partition: 0 }
         };
-        change(lock(&self.uses).entry(results.id).or_insert_with(first))
+        change(self.uses.lock().entry(results.id).or_insert_with(first))
     }
 
     fn results(&self, session: &Session, name: &str) -> Option<Arc<Topic>> {
@@ -249,7 +246,7 @@ impl ClientCache {
             return Ok(());
         }
         if self.cached(&results).await?.described_count > poll.partition {
-            lock(&self.router.older_clients.0).barred.entry(results.id).or_default().remove(&self.client_id);
+            self.router.older_clients.0.lock().barred.entry(results.id).or_default().remove(&self.client_id);
             return Ok(());
         }
         let problem = format!(
@@ -282,7 +279,7 @@ impl ClientCache {
         };
         if is_stale {
             nack.unstarted = true;
-            let mut sessions = lock(&self.router.older_clients.0);
+            let mut sessions = self.router.older_clients.0.lock();
             let first = sessions.barred.entry(results.id).or_default().entry(self.client_id).or_insert(partition);
             *first = partition.min(*first);
         }
@@ -290,7 +287,7 @@ impl ClientCache {
     }
 
     fn is_barred(&self, results: &Topic, partition: u32) -> bool {
-        let sessions = lock(&self.router.older_clients.0);
+        let sessions = self.router.older_clients.0.lock();
         sessions.barred.get(&results.id).and_then(|it| it.get(&self.client_id)).is_some_and(|first| partition >= *first)
     }
 

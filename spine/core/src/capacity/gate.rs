@@ -10,13 +10,14 @@ use std::{
     net::SocketAddr,
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
     time::Duration,
 };
 
+use antidote::Mutex;
 use futures_util::{Stream, stream, task::AtomicWaker};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -78,12 +79,8 @@ impl Gate {
         Arc::new(Self { port, count_max: count_max.into(), state: Mutex::default(), freed: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn count(&self) -> u64 {
-        self.lock().count
+        self.state.lock().count
     }
 
     pub fn count_max(&self) -> u64 {
@@ -97,12 +94,12 @@ impl Gate {
 
     /// Whether sessions hold every permit.
     pub(crate) fn is_full(&self) -> bool {
-        self.lock().session_count >= self.count_max()
+        self.state.lock().session_count >= self.count_max()
     }
 
     /// One line if the operating system has just refused to accept a connection.
     pub(crate) fn failure(&self) -> Option<String> {
-        let state = self.lock();
+        let state = self.state.lock();
         let (_, cause) = state.failure.as_ref().filter(|(at, _)| at.elapsed() < FAILURE_AGE_MAX)?;
         Some(format!("the {} port cannot accept connections: {cause}", self.port))
     }
@@ -119,7 +116,7 @@ impl Gate {
                     if self.failure().is_none() {
                         tracing::warn!(%error, port = self.port, "cannot accept a connection");
                     }
-                    self.lock().failure = Some((Instant::now(), error.to_string()));
+                    self.state.lock().failure = Some((Instant::now(), error.to_string()));
                     sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
@@ -132,7 +129,7 @@ impl Gate {
             let mut freed = pin!(self.freed.notified());
             freed.as_mut().enable();
             let retry_at = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 let now = Instant::now();
                 let count_max = self.count_max();
                 if state.count < count_max {
@@ -195,7 +192,7 @@ impl Permit {
     /// Makes the connection a session of `tenant`. With `is_rationed`, returns false if that would take a permit that is
     /// reserved for other tenants.
     pub fn authenticate(&mut self, tenant: &str, is_rationed: bool) -> bool {
-        let mut state = self.gate.lock();
+        let mut state = self.gate.state.lock();
         let count_max = self.gate.count_max();
         let reserve = count_max / TENANT_RESERVE_SHARE;
         let own_count = state.tenant_counts.get(tenant).copied().unwrap_or(0);
@@ -210,7 +207,7 @@ impl Permit {
     }
 
     fn note_activity(&self) {
-        if let Some((from, _)) = self.gate.lock().displaceable.get_mut(&self.id) {
+        if let Some((from, _)) = self.gate.state.lock().displaceable.get_mut(&self.id) {
             *from = Instant::now() + ACTIVE_GRACE;
         }
     }
@@ -218,7 +215,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut state = self.gate.lock();
+        let mut state = self.gate.state.lock();
         state.count -= 1;
         state.displaceable.remove(&self.id);
         if let Some(tenant) = self.tenant.take() {
@@ -333,6 +330,6 @@ mod tests {
         }
         assert!(gate.is_full());
         drop(sessions);
-        assert!(!gate.is_full() && gate.lock().tenant_counts.is_empty());
+        assert!(!gate.is_full() && gate.state.lock().tenant_counts.is_empty());
     }
 }

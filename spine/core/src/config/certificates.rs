@@ -3,8 +3,7 @@
 //! If the new files are invalid, or peers would reject the new certificate, the node keeps the current ones. It logs
 //! the problem and also reports it when asked whether it is safe to stop, because a restart would load the bad files.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use antidote::Mutex;
 use arqon_proto::TlsValidity;
 use arqon_raft::PeerTls;
 use tokio_rustls::TlsAcceptor;
@@ -54,46 +53,42 @@ impl Certificates {
         let peer_address = own.map(|own| own.peer.clone());
         let loaded = Loaded::load(&tls, tls.read()?, peer_address.as_deref())?;
         let state = State { loaded, changes: 0, problem: None, warned: None };
-        Ok(Some(Self { tls, peer_address, state: state.into() }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(Some(Self { tls, peer_address, state: Mutex::new(state) }))
     }
 
     /// Logs startup warnings about the key file and certificate.
     pub fn warn(&self) {
         warn_if_public(&self.tls.key_file);
-        if let Some(peer_rejection) = &self.lock().loaded.peer_rejection {
+        if let Some(peer_rejection) = &self.state.lock().loaded.peer_rejection {
             tracing::warn!(peer_rejection, "other nodes may reject this node's certificate");
         }
     }
 
     /// For connections to the client port.
     pub fn client(&self) -> TlsAcceptor {
-        self.lock().loaded.ports.client.clone()
+        self.state.lock().loaded.ports.client.clone()
     }
 
     /// For connections to the control port.
     pub fn control(&self) -> TlsAcceptor {
-        self.lock().loaded.ports.control.clone()
+        self.state.lock().loaded.ports.control.clone()
     }
 
     /// For connections from and to other nodes.
     pub fn peer(&self) -> PeerTls {
-        self.lock().loaded.ports.peer.clone()
+        self.state.lock().loaded.ports.peer.clone()
     }
 
     /// Expiry time of the current certificate, in Unix seconds.
     pub fn expires_at(&self) -> Option<u64> {
-        self.lock().loaded.validity.map(|validity| validity.ends)
+        self.state.lock().loaded.validity.map(|validity| validity.ends)
     }
 
     /// Reloads the files if they are valid, and returns the peer port's TLS configuration if it changed. A problem is
     /// logged only if it persists until the next check, because certificate and key are replaced one after the other.
     pub fn reload(&self) -> Option<PeerTls> {
         let read = self.tls.read();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if read.as_ref().is_ok_and(|files| *files == state.loaded.files) {
             state.problem = None;
             return None;
@@ -118,7 +113,7 @@ impl Certificates {
 
     /// One line for each current or imminent certificate problem at `now` (Unix seconds).
     pub fn problems(&self, now: u64) -> Vec<String> {
-        let state = self.lock();
+        let state = self.state.lock();
         let warning = state.loaded.validity.and_then(|validity| validity.warning(now));
         let warning = warning.map(|warning| self.tls.reject("certificate", warning).to_string());
         let unused = state.problem.iter().map(|(problem, _)| format!("{problem}; the previous files remain in use"));
@@ -127,7 +122,7 @@ impl Certificates {
 
     /// Logs the certificate expiry warning whenever it changes.
     pub fn warn_of_expiry(&self, now: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let warning = state.loaded.validity.and_then(|validity| validity.warning(now));
         if let Some(warning) = warning.as_ref().filter(|_| state.warned != warning) {
             tracing::warn!(file = %self.tls.certificate_file.display(), "the certificate of this node must be renewed: {warning}");
@@ -138,10 +133,10 @@ impl Certificates {
     /// Why a restart with these files would fail: the certificate is invalid at `now`, or peers would reject it although
     /// they accept the one in use, `running`.
     pub(crate) fn rejection(&self, now: u64, running: Option<&Self>) -> Option<String> {
-        let loaded = &self.lock().loaded;
+        let loaded = &self.state.lock().loaded;
         let expired = loaded.validity.and_then(|validity| validity.refusal(now));
         let expired = expired.map(|reason| self.tls.reject("certificate", reason).to_string());
-        let is_worse = || running.is_none_or(|running| running.lock().loaded.peer_rejection.is_none());
+        let is_worse = || running.is_none_or(|running| running.state.lock().loaded.peer_rejection.is_none());
         expired.or_else(|| loaded.peer_rejection.clone().filter(|_| is_worse()))
     }
 }

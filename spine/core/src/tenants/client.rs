@@ -1,15 +1,12 @@
 //! A client's part in its tenant's quotas: its connection slot, and the throttling of its writes.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{Header, NodeId, QuotaKind, wire};
 use tokio::time::Instant;
 
-use super::{lock, tenant::Tenant, writes::Charge};
+use super::{tenant::Tenant, writes::Charge};
 use crate::{
     error::{Error, ErrorKind, quota_exceeded},
     peer::usage::NodeUsage,
@@ -95,7 +92,7 @@ impl ClientQuota {
     }
 
     pub fn connect(tenant: Arc<Tenant>, node: NodeId, id: u64) -> Result<Self, Error> {
-        let mut connections = lock(&tenant.connections);
+        let mut connections = tenant.connections.lock();
         let used = connections.count();
         if let Some(limit) = connections.limit.filter(|limit| used >= *limit && !connections.has_slot(id)) {
             tenant.count_exceeded(QuotaKind::Connections);
@@ -128,8 +125,8 @@ impl ClientQuota {
 
     /// Frees the connection slot. Delayed acknowledgements may keep this value alive for longer.
     pub fn disconnect(&self) {
-        if let Some(id) = lock(&self.slot).take() {
-            lock(&self.tenant.connections).remove(id);
+        if let Some(id) = self.slot.lock().take() {
+            self.tenant.connections.lock().remove(id);
         }
     }
 
@@ -158,7 +155,7 @@ impl ClientQuota {
         if self.waits_for_rates {
             return Ok(tenant.overdraw(header));
         }
-        let mut refused = lock(&self.refused);
+        let mut refused = self.refused.lock();
         let now = Instant::now();
         let is_retry = match &*refused {
             // Batches that were sent behind a refused one must not overtake it.

@@ -11,15 +11,16 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
+use antidote::Mutex;
 use arqon_proto::{NodeId, QuotaKind};
 use tokio::sync::Notify;
 
-use super::{lock, tenant::Tenant};
+use super::tenant::Tenant;
 use crate::{clock, peer::usage::NodeUsage};
 
 /// A tenant's job slots on this node.
@@ -108,7 +109,7 @@ fn fair_share(limit: u64, own: (NodeId, &NodeUsage), peers: &[(NodeId, &NodeUsag
 
 impl JobSlots {
     pub(super) fn set_limit(&self, limit: Option<u64>) {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.limit = limit;
         pool.allowed = pool.allowed.min(limit.unwrap_or(0));
         self.is_limited.store(limit.is_some(), Relaxed);
@@ -123,19 +124,19 @@ impl JobSlots {
 
     /// The fields about jobs.
     pub(super) fn usage(&self) -> NodeUsage {
-        lock(&self.pool).usage(self.running())
+        self.pool.lock().usage(self.running())
     }
 
     /// Forgets old demand.
     pub fn advance_window(&self) {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.wanted = [pool.wanted[1], 0];
         pool.distribute(self.running());
     }
 
     /// Claims this node's share, given the last round's reports.
     pub(super) fn propose(&self, own: NodeId, peers: &[(NodeId, &NodeUsage)]) {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         let Some(limit) = pool.limit else { return };
         let usage = pool.usage(self.running());
         pool.proposed = (fair_share(limit, (own, &usage), peers), usage.wanted_jobs);
@@ -144,7 +145,7 @@ impl JobSlots {
     /// Keeps as much of the claim as the reports that were fetched after [`Self::propose`] leave. Returns whether queues
     /// are waiting.
     pub(super) fn confirm(&self, own: NodeId, peers: &[(NodeId, &NodeUsage)]) -> bool {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         let (proposed, wanted) = std::mem::take(&mut pool.proposed);
         let Some(limit) = pool.limit else { return false };
         let unclaimed = peers.iter().fold(limit, |left, (_, usage)| left.saturating_sub(usage.claimed_jobs));
@@ -186,7 +187,7 @@ impl QueueSlots {
         if !self.is_waiting && !slots.is_limited.load(Relaxed) {
             return usize::MAX;
         }
-        let mut pool = lock(&slots.pool);
+        let mut pool = slots.pool.lock();
         let free = pool.free(slots.running());
         pool.reserved += free;
         let count = free + pool.offers.remove(&self.id).unwrap_or(0);
@@ -204,7 +205,7 @@ impl QueueSlots {
             }
             return;
         };
-        let mut pool = lock(&slots.pool);
+        let mut pool = slots.pool.lock();
         slots.running.fetch_add(count as u64, Relaxed);
         // Another thread may have made an offer in the meantime.
         pool.reserved -= reserved + pool.offers.remove(&self.id).unwrap_or(0);
@@ -237,7 +238,7 @@ impl QueueSlots {
         // Wraps around to subtract.
         slots.running.fetch_add(count.wrapping_sub(before), Relaxed);
         if slots.is_limited.load(Relaxed) {
-            lock(&slots.pool).distribute(slots.running());
+            slots.pool.lock().distribute(slots.running());
         }
     }
 

@@ -3,15 +3,16 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
+use antidote::Mutex;
 use arqon_proto::{NodeId, QuotaKind, wire};
 use tokio::{sync::Notify, time::Instant};
 
-use super::{REPORT_LIFETIME, client::Connections, jobs::JobSlots, lock, writes::Writes};
+use super::{REPORT_LIFETIME, client::Connections, jobs::JobSlots, writes::Writes};
 use crate::peer::usage::NodeUsage;
 
 /// Clients and queues keep a reference to it, so that they look nothing up per request.
@@ -38,22 +39,22 @@ impl Tenant {
     }
 
     pub fn has_quota(&self) -> bool {
-        lock(&self.quota).is_some()
+        self.quota.lock().is_some()
     }
 
     /// Returns whether the quota has changed.
     pub fn set_quota(&self, quota: Option<&wire::Quota>) -> bool {
-        let mut known = lock(&self.quota);
+        let mut known = self.quota.lock();
         if known.as_ref() == quota {
             return false;
         }
         if known.is_none() {
-            lock(&self.reports).clear();
+            self.reports.lock().clear();
         }
         *known = quota.cloned();
         let quota = known.clone().unwrap_or_default();
         self.writes.set_limits(&quota);
-        lock(&self.connections).limit = quota.connections;
+        self.connections.lock().limit = quota.connections;
         self.jobs.set_limit(quota.running_jobs);
         true
     }
@@ -69,7 +70,7 @@ impl Tenant {
     pub fn own_usage(&self) -> NodeUsage {
         let [published_events, published_bytes] = self.writes.published();
         let [events_per_second, bytes_per_second] = self.writes.rates();
-        let clients = lock(&self.connections).own_ids();
+        let clients = self.connections.lock().own_ids();
         NodeUsage {
             tenant: self.name.clone(),
             stored_bytes: self.writes.own_stored(),
@@ -86,22 +87,22 @@ impl Tenant {
     /// This node's use, and the last reports of the others.
     pub fn usage_by_node(&self) -> Vec<NodeUsage> {
         let own = self.own_usage();
-        lock(&self.reports).values().map(|(usage, _)| usage.clone()).chain([own]).collect()
+        self.reports.lock().values().map(|(usage, _)| usage.clone()).chain([own]).collect()
     }
 
     /// Whether a job is leased anywhere in the cluster.
     pub(super) fn runs_jobs(&self) -> bool {
-        self.jobs.running() > 0 || lock(&self.reports).values().any(|(usage, _)| usage.running_jobs > 0)
+        self.jobs.running() > 0 || self.reports.lock().values().any(|(usage, _)| usage.running_jobs > 0)
     }
 
     /// Starts a round.
     pub fn propose_job_slots(&self, own: NodeId) {
-        self.jobs.propose(own, &by_node(&lock(&self.reports)));
+        self.jobs.propose(own, &by_node(&self.reports.lock()));
     }
 
     /// Ends the round that started at `now` with the reports that arrived. Returns whether queues wait for job slots.
     pub fn learn(&self, own: NodeId, arrived: Vec<(NodeId, NodeUsage)>, now: Instant) -> bool {
-        let mut reports = lock(&self.reports);
+        let mut reports = self.reports.lock();
         reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
         let mut published = [0; 2];
         let mut levels = Vec::new();
@@ -117,7 +118,7 @@ impl Tenant {
         let peers = by_node(&reports);
         self.writes.learn(published, &peers, now);
         levels.iter().for_each(|levels| self.writes.align(levels, now));
-        lock(&self.connections).learn(&peers);
+        self.connections.lock().learn(&peers);
         self.jobs.confirm(own, &peers)
     }
 }

@@ -9,7 +9,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{
             AtomicBool, AtomicU64,
             Ordering::{Relaxed, SeqCst},
@@ -18,10 +18,11 @@ use std::{
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{Header, NodeId, QuotaKind, wire};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{lock, tenant::Tenant};
+use super::tenant::Tenant;
 use crate::{
     error::{Error, quota_exceeded},
     peer::usage::{BucketLevel, NodeUsage},
@@ -128,7 +129,7 @@ impl Charge {
 
 impl Writes {
     pub(super) fn set_limits(&self, quota: &wire::Quota) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for (bucket, kind) in state.buckets.iter_mut().zip(RATES) {
             if bucket.as_ref().map(|bucket| bucket.rate) != kind.limit(quota) {
                 *bucket = kind.limit(quota).map(|rate| Bucket { rate, full_at: Instant::now() });
@@ -157,14 +158,14 @@ impl Writes {
         let before = self.published()[1];
         let in_flight = self.in_flight.load(SeqCst);
         let size = log_size();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let published = self.published()[1];
         let uncertain = in_flight + published.saturating_sub(before);
         state.own_stored = (state.own_stored_at(published).clamp(size, size + uncertain), published);
     }
 
     pub(super) fn own_stored(&self) -> u64 {
-        self.own_stored_in(&lock(&self.state))
+        self.own_stored_in(&self.state.lock())
     }
 
     fn own_stored_in(&self, state: &State) -> u64 {
@@ -173,7 +174,7 @@ impl Writes {
 
     pub fn advance_window(&self) {
         let current = (self.published(), Instant::now());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let window = state.window.get_or_insert([([0; 2], current.1); 2]);
         if current.1 >= window[1].1 + RATE_WINDOW {
             *window = [window[1], current];
@@ -182,7 +183,7 @@ impl Writes {
 
     /// The recent rates on this node.
     pub fn rates(&self) -> [u64; 2] {
-        self.rates_in(&lock(&self.state))
+        self.rates_in(&self.state.lock())
     }
 
     fn rates_in(&self, state: &State) -> [u64; 2] {
@@ -195,7 +196,7 @@ impl Writes {
     /// Takes note of the other nodes' reports, and of what they have `published` since the last ones.
     pub(super) fn learn(&self, published: [u64; 2], peers: &[(NodeId, &NodeUsage)], now: Instant) {
         let sum = |field: fn(&NodeUsage) -> u64| peers.iter().map(|(_, usage)| field(usage)).sum();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.peer_stored = sum(|usage| usage.stored_bytes);
         state.peer_rates = [sum(|usage| usage.events_per_second), sum(|usage| usage.bytes_per_second)];
         for (bucket, amount) in state.buckets.iter_mut().zip(published) {
@@ -208,13 +209,13 @@ impl Writes {
             let refill = bucket.full_at.saturating_duration_since(Instant::now());
             BucketLevel { rate: bucket.rate, refill_ms: u32::try_from(refill.as_millis()).unwrap_or(u32::MAX) }
         };
-        lock(&self.state).buckets.iter().map(|bucket| bucket.as_ref().map(level).unwrap_or_default()).collect()
+        self.state.lock().buckets.iter().map(|bucket| bucket.as_ref().map(level).unwrap_or_default()).collect()
     }
 
     /// Drains the buckets to the `levels` that another node reported after `asked_at`. Otherwise a node that has missed
     /// some writes would favour its own clients for as long as the tenant is at its rate.
     pub(super) fn align(&self, levels: &[BucketLevel], asked_at: Instant) {
-        for (bucket, level) in lock(&self.state).buckets.iter_mut().zip(levels) {
+        for (bucket, level) in self.state.lock().buckets.iter_mut().zip(levels) {
             if let Some(bucket) = bucket.as_mut().filter(|bucket| bucket.rate == level.rate) {
                 bucket.full_at = bucket.full_at.max(asked_at + Duration::from_millis(level.refill_ms.into()));
             }
@@ -228,7 +229,7 @@ impl Writes {
     /// How long it takes until the debt is back at its limit.
     pub(super) fn pause(&self) -> Duration {
         let now = Instant::now();
-        let debt = lock(&self.state).buckets.iter().flatten().map(|bucket| bucket.debt(now)).max();
+        let debt = self.state.lock().buckets.iter().flatten().map(|bucket| bucket.debt(now)).max();
         debt.unwrap_or_default().saturating_sub(DEBT_MAX)
     }
 
@@ -248,7 +249,7 @@ impl Writes {
 
     /// The batch size that suits the rates.
     pub(super) fn batch_limit(&self) -> Option<wire::BatchLimit> {
-        let state = self.is_limited().then(|| lock(&self.state))?;
+        let state = self.is_limited().then(|| self.state.lock())?;
         let rates = state.buckets.each_ref().map(|bucket| bucket.as_ref().map(|bucket| bucket.rate));
         let part = |rate: u64| u32::try_from(rate.div_ceil(BATCHES_PER_SECOND)).ok();
         let [events, bytes] = rates.map(|rate| rate.and_then(part).unwrap_or(u32::MAX));
@@ -260,7 +261,7 @@ impl Tenant {
     /// # Errors
     /// QUOTA_EXCEEDED if the tenant may store no more.
     pub(super) fn check_stored(&self) -> Result<(), Error> {
-        let state = lock(&self.writes.state);
+        let state = self.writes.state.lock();
         let kind = QuotaKind::StoredBytes;
         let used = self.writes.own_stored_in(&state) + state.peer_stored;
         let Some(limit) = state.stored_limit.filter(|limit| used >= *limit) else { return Ok(()) };
@@ -269,7 +270,7 @@ impl Tenant {
 
     /// Whether the tenant has a stored-bytes quota, and uses at least `percent` of it.
     pub fn stores_at_least(&self, percent: u64) -> bool {
-        let state = lock(&self.writes.state);
+        let state = self.writes.state.lock();
         let used = self.writes.own_stored_in(&state) + state.peer_stored;
         state.stored_limit.is_some_and(|limit| used >= limit.saturating_mul(percent) / 100)
     }
@@ -288,7 +289,7 @@ impl Tenant {
     /// Charges a batch to the rates, whatever the debt.
     pub(super) fn overdraw(&self, header: &Header) -> Charge {
         let amounts = [header.record_count.into(), header.batch_size() as u64];
-        let acknowledge_at = self.charge_buckets(&mut lock(&self.writes.state), amounts, Instant::now());
+        let acknowledge_at = self.charge_buckets(&mut self.writes.state.lock(), amounts, Instant::now());
         self.writes.begin(amounts, acknowledge_at)
     }
 
@@ -299,12 +300,12 @@ impl Tenant {
     pub fn try_charge_spare(&self, header: &Header) -> Result<bool, Error> {
         self.check_stored().inspect_err(|_| self.count_exceeded(QuotaKind::StoredBytes))?;
         let now = Instant::now();
-        let has_spare = lock(&self.writes.state).buckets.iter().flatten().all(|bucket| bucket.debt(now).is_zero());
+        let has_spare = self.writes.state.lock().buckets.iter().flatten().all(|bucket| bucket.debt(now).is_zero());
         Ok(has_spare && self.charge(header, false).is_ok())
     }
 
     fn throttle(&self, amounts: [u64; 2], is_retry: bool, now: Instant) -> Result<Option<Instant>, Error> {
-        let mut state = lock(&self.writes.state);
+        let mut state = self.writes.state.lock();
         let debt_max = if is_retry { RETRY_DEBT_MAX } else { DEBT_MAX };
         for (index, (bucket, kind)) in state.buckets.iter().zip(RATES).enumerate() {
             let Some(bucket) = bucket.as_ref().filter(|bucket| bucket.debt(now) > debt_max) else { continue };
@@ -334,7 +335,7 @@ impl Tenant {
 
     /// Refunds the charge for a batch that was not written.
     pub(super) fn refund(&self, charge: Charge) {
-        let mut state = lock(&self.writes.state);
+        let mut state = self.writes.state.lock();
         for ((bucket, count), amount) in state.buckets.iter_mut().zip(&self.writes.published).zip(charge.amounts) {
             bucket.iter_mut().for_each(|bucket| bucket.refund(amount));
             count.fetch_sub(amount, SeqCst);

@@ -3,12 +3,9 @@
 //! All edges share one reader. It starts at the lowest position of the edges with buffer space, and the others skip the
 //! events they have already seen. An edge whose target rejects writes falls behind without blocking the others.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{
     Batch, DecodeError, Feature, Offset, RaftIndex, RecordCursor, TopicClass, decode_stamps, planted,
     wire::{self, edge_command::Command},
@@ -388,7 +385,7 @@ impl Runner {
             derived,
             ..Default::default()
         }));
-        let mut published = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut published = self.progress.lock();
         // Do not schedule a wakeup if nothing has changed.
         self.progress_due = (*published != progress).then_some(now + PROGRESS_INTERVAL);
         *published = progress;

@@ -4,12 +4,9 @@
 //! age from the oldest join's submission, or else from the time at which it asked. A stale answer only keeps more.
 //! The same poll asks `pipeline_holds.rs`.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{
     AFTER_HEADER, AFTER_TIMEOUT_HEADER, Batch, DecodeError, Feature, TopicClass, decode_stamps, limits, records, wire,
 };
@@ -55,10 +52,6 @@ impl JoinHolds {
         Self { replica, pipelines, known: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Keeps the list of follow-ups current while this replica leads.
     pub(crate) async fn run(&self) {
         if self.replica.class != TopicClass::Jobs {
@@ -83,20 +76,20 @@ impl JoinHolds {
             }
             yield_now().await;
         }
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let state = &self.replica.machine.lock().state;
         known.follow_ups.retain(|first, _| !state.is_settled(*first));
         known.listed_ms = now_ms;
     }
 
     fn next_unlisted(&self) -> Option<u64> {
-        let from = self.lock().listed_end;
+        let from = self.known.lock().listed_end;
         self.replica.machine.lock().state.jobs().next_possible_follow_up(from)
     }
 
     fn add(&self, batch: &Batch) -> Result<(), DecodeError> {
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten().unwrap_or_default();
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         records(batch, |index, record| {
             let header = |wanted: &str| record.headers().filter(|(name, _)| *name == wanted).last().map(|it| it.1);
             if let Some(topic) = header(AFTER_HEADER)
@@ -118,7 +111,7 @@ impl JoinHolds {
     /// No unsettled follow-up here that joins one of `topics` was submitted before this time. `None` if there is none.
     pub(crate) fn oldest_ms(&self, topics: &[String]) -> Option<u64> {
         let is_incomplete = self.next_unlisted().is_some();
-        let known = self.lock();
+        let known = self.known.lock();
         let joined = known.follow_ups.values().filter(|(topic, _)| topics.contains(topic));
         joined.map(|(_, time_ms)| *time_ms).chain(is_incomplete.then_some(known.listed_ms)).min()
     }
@@ -140,18 +133,18 @@ impl JoinHolds {
         let now_ms = self.replica.services.held_time_ms();
         let cutoff_ms = now_ms.saturating_sub(replica.settings().retention_ms);
         let log_start = replica.log_start();
-        if !self.applies() || !replica.may_expire() || self.lock().polled_ms.abs_diff(now_ms) < POLL_INTERVAL_MS {
+        if !self.applies() || !replica.may_expire() || self.known.lock().polled_ms.abs_diff(now_ms) < POLL_INTERVAL_MS {
             return;
         }
         if !replica.is_remote(log_start)
             && !replica.has_future_timestamps()
             && replica.offset_at_time(cutoff_ms).await.is_ok_and(|kept| kept <= log_start)
         {
-            self.lock().name = None;
+            self.known.lock().name = None;
             return;
         }
         let oldest = self.oldest_hold(now_ms).await;
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.polled_ms = now_ms;
         match oldest {
             Ok(oldest) => {
@@ -190,11 +183,11 @@ impl JoinHolds {
 
     /// The time from which age is measured, if joins can hold this partition. It is 0 while unknown.
     pub(crate) fn since_ms(&self) -> Option<u64> {
-        self.applies().then(|| self.lock().since_ms)
+        self.applies().then(|| self.known.lock().since_ms)
     }
 
     /// The kind of the oldest hold on this partition. For a join, also its follow-up's topic, or why that is unknown.
     pub(crate) fn name(&self) -> Option<(&'static str, String)> {
-        if self.applies() { self.lock().name.clone() } else { None }
+        if self.applies() { self.known.lock().name.clone() } else { None }
     }
 }

@@ -5,12 +5,9 @@
 //! it. Results are written nearly in job order, so a later fetch skips almost every zone. The index is a cache of
 //! committed data, and is neither replicated nor stored.
 
-use std::{
-    collections::BTreeMap,
-    ops::RangeInclusive,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{Batch, cause_offsets};
 
 /// A zone takes no more batches once it has this many records or batches.
@@ -41,7 +38,7 @@ struct Run {
 
 impl ResultIndex {
     fn zones(&self) -> MutexGuard<'_, BTreeMap<u64, Zone>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Advances `offset`, at most to `end`, past results that are known not to belong to `jobs`, which is sorted.

@@ -5,9 +5,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
+use antidote::Mutex;
 use arqon_proto::{Batch, cause_offsets};
 use tokio::sync::Notify;
 
@@ -53,7 +54,7 @@ struct Registration<'a> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let mut state = self.waiters.state();
+        let mut state = self.waiters.state.lock();
         for job in self.jobs {
             state.by_job.remove(&(*job, self.number));
         }
@@ -68,15 +69,11 @@ pub(crate) struct ScanPermit<'a> {
 }
 
 impl ResultWaiters {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until the caller becomes the scanner, or must read from `offset` itself (`None`). `offset` must not be
     /// beyond the end of the log. It advances past the results of other jobs, even if the wait is cancelled.
     pub(crate) async fn wait(&self, jobs: &[u64], offset: &mut u64) -> Option<ScanPermit<'_>> {
         let registration = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.scanned_to > *offset {
                 return None;
             }
@@ -106,12 +103,12 @@ impl ResultWaiters {
 impl ScanPermit<'_> {
     /// Where the scan goes on.
     pub(crate) fn offset(&self) -> u64 {
-        self.waiters.state().scanned_to
+        self.waiters.state.lock().scanned_to
     }
 
     /// Wakes the polls that have a result in `batches`, which were read from [`Self::offset`].
     pub(crate) fn wake(&self, batches: &[Batch]) {
-        let mut state = self.waiters.state();
+        let mut state = self.waiters.state.lock();
         for batch in batches {
             if !state.by_job.is_empty() {
                 for job in cause_offsets(&batch.stamps) {
@@ -125,7 +122,7 @@ impl ScanPermit<'_> {
 
     /// Leaves the offsets before `end`, which the scanner could not read, to the polls themselves.
     pub(crate) fn wake_all(&self, end: u64) {
-        let mut state = self.waiters.state();
+        let mut state = self.waiters.state.lock();
         state.by_job.values().for_each(|waiter| waiter.wake(state.scanned_to));
         state.scanned_to = end;
     }
@@ -155,7 +152,7 @@ mod tests {
         assert_eq!(woken, [7, 57]);
         drop(polls);
         assert_eq!((offsets[7], offsets[8]), (1, 4), "at the first result, and past those of other jobs");
-        assert!(waiters.state().by_job.is_empty());
+        assert!(waiters.state.lock().by_job.is_empty());
     }
 
     #[test]

@@ -4,12 +4,9 @@
 //! indexes the zones that it passes, so each job's headers are read once. The index is a cache of committed data, and
 //! is neither replicated nor stored. It only rules offsets out: the listing still applies its filter to the rest.
 
-use std::{
-    collections::BTreeMap,
-    ops::Range,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, ops::Range};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{Batch, DecodeError, RecordCursor};
 use arqon_spine_core::error::{Error, ErrorKind, error};
 use xxhash_rust::xxh3::xxh3_64;
@@ -68,7 +65,7 @@ enum Lookup {
 
 impl SweepIndex {
     fn zones(&self) -> MutexGuard<'_, Zones> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The next part of `offsets` for a listing that goes backwards: no job of the name comes after it. A call reads

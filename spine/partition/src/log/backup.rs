@@ -1,7 +1,8 @@
 //! A partition's steps in a backup of the cluster, on its leader. `backup.rs` in the crate's root has their order.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use antidote::Mutex;
 use arqon_archive::extents;
 use arqon_proto::{
     Feature,
@@ -93,7 +94,7 @@ impl BackupSteps {
             self.retention.holds.begin_backup();
         }
         let taken = if part.position == 0 { Some(self.checkpoint().await?) } else { None };
-        let mut reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reading = self.reading.lock();
         let known = taken.or_else(|| reading.clone().filter(|(index, _)| *index == part.index));
         let (index, bytes) = known.ok_or_else(|| overloaded("the checkpoint was replaced while it was being read"))?;
         let start = usize::try_from(part.position).unwrap_or(usize::MAX).min(bytes.len());
@@ -143,7 +144,7 @@ impl BackupSteps {
 
     /// On a slow link an upload takes longer than a request may, so the same backup's next request continues it.
     async fn upload_checkpoint(&self, leading: &Leading, request: wire::CheckpointUpload) -> Result<BackupPart, Error> {
-        let earlier = self.uploading.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let earlier = self.uploading.lock().take();
         let mut upload = match earlier.filter(|(earlier, _)| *earlier == request) {
             Some((_, upload)) => upload,
             None => self.start_upload(leading, request.known_index).await?,
@@ -154,7 +155,7 @@ impl BackupSteps {
         if let Ok(uploaded) = timeout(WAIT_TIMEOUT, &mut upload).await {
             return uploaded;
         }
-        *self.uploading.lock().unwrap_or_else(PoisonError::into_inner) = Some((request, upload));
+        *self.uploading.lock() = Some((request, upload));
         self.retention.hold_for_backup(|held| held);
         Ok(BackupPart { pending: true, ..Default::default() })
     }

@@ -2,11 +2,9 @@
 //!
 //! Replays also hold records, but only up to a size limit, so they are listed separately ([`Holds::replay_holds`]).
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{Offset, TopicClass, wire};
 use arqon_spine_core::replay_state::{has_ended, replay_spec};
 use tokio::time::Instant;
@@ -145,18 +143,18 @@ impl Holds {
             started_ms: self.replica.services.now_ms(),
             until: Instant::now() + BACKUP_TIMEOUT,
         };
-        *self.backup.lock().unwrap_or_else(PoisonError::into_inner) = Some(hold);
+        *self.backup.lock() = Some(hold);
     }
 
     /// Renews the hold of a backup, or releases it.
     pub(super) fn continue_backup(&self, is_done: bool) {
-        let hold = &mut *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
+        let hold = &mut *self.backup.lock();
         *hold = hold.filter(|_| !is_done).map(|hold| BackupHold { until: Instant::now() + BACKUP_TIMEOUT, ..hold });
     }
 
     /// An entry that the checkpoint of the running on-demand backup includes.
     pub(super) fn backup_index(&self) -> Option<u64> {
-        let hold = *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
+        let hold = *self.backup.lock();
         hold.filter(|hold| Instant::now() < hold.until).map(|hold| hold.index)
     }
 
@@ -165,7 +163,7 @@ impl Holds {
         let settings = self.replica.settings();
         let now_ms = self.replica.services.now_ms();
         let age_ms = Some(settings.retention_ms).filter(|age_ms| *age_ms > 0 && settings.strict_retention)?;
-        let hold = *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
+        let hold = *self.backup.lock();
         let applies =
             |hold: &BackupHold| Instant::now() < hold.until && hold.started_ms.saturating_add(age_ms) <= now_ms;
         hold.filter(applies).map(|hold| hold.floor)

@@ -3,9 +3,10 @@
 use std::{
     collections::BTreeSet,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use antidote::Mutex;
 use arqon_proto::{
     Batch, DecodeError, QUARANTINE_TOPIC, quarantined, records,
     wire::{self, BlockedRecord},
@@ -72,7 +73,7 @@ impl Quarantine {
         if !rejection.blocked().iter().any(|blocked| blocked.quarantined) {
             return rejection;
         }
-        let (new, hashes) = match self.recent().not_yet_quarantined(batch, rejection.blocked()) {
+        let (new, hashes) = match self.recent.lock().not_yet_quarantined(batch, rejection.blocked()) {
             Ok(new) => new,
             Err(cause) => return bad_batch(&cause),
         };
@@ -85,11 +86,7 @@ impl Quarantine {
             // None of the batch was written, so it can be retried unchanged.
             return overloaded(format_args!("cannot write to {QUARANTINE_TOPIC}: {}", cause.message));
         }
-        self.recent().add(hashes);
+        self.recent.lock().add(hashes);
         rejection
-    }
-
-    fn recent(&self) -> MutexGuard<'_, RecentEvents> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

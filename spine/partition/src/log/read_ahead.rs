@@ -10,11 +10,12 @@ use std::{
     io,
     ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{Batch, GroupId, Offset, RaftIndex};
 use arqon_storage::{Log, ReadError};
 use tokio::{sync::oneshot, task::spawn_blocking};
@@ -101,24 +102,20 @@ impl ReadAhead {
 
     /// Takes the chunk at `key`, whatever its size, if it was read ahead or is being read.
     pub(crate) fn take(&self, key: ChunkKey) -> Option<PendingRead> {
-        let mut chunks = self.lock();
+        let mut chunks = self.chunks.lock();
         let at = chunks.iter().position(|chunk| chunk.key == key)?;
         chunks.remove(at).map(|chunk| chunk.reading)
     }
 
     /// Caches a chunk of about `size_max` bytes until it is taken or evicted.
     pub(crate) fn keep(&self, key: ChunkKey, size_max: usize, reading: PendingRead) {
-        let mut chunks = self.lock();
+        let mut chunks = self.chunks.lock();
         chunks.retain(|chunk| chunk.key != key);
         chunks.push_back(Chunk { key, size_max, reading });
         let mut size: usize = chunks.iter().map(|chunk| chunk.size_max).sum();
         while chunks.len() > CHUNK_COUNT_MAX || size > CACHE_SIZE_MAX && chunks.len() > 1 {
             size -= chunks.pop_front().map_or(0, |chunk| chunk.size_max);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Chunk>> {
-        self.chunks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -210,7 +207,7 @@ fn run(queue: &Mutex<mpsc::Receiver<ReadTask>>) {
     }
     let mut written_before = 0;
     loop {
-        let read_task = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let read_task = queue.lock().recv();
         let Ok(ReadTask { read, log }) = read_task else { return };
         let waited = cpu_wait_time();
         // A panic in one read must not stop the thread.

@@ -18,12 +18,13 @@ mod strict;
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{Offset, RaftIndex, Term, TopicClass, wire};
 use arqon_spine_core::error::{Error, ErrorKind, error, invalid};
 use arqon_storage::LogPosition;
@@ -100,7 +101,7 @@ impl Retention {
     /// Bytes of the entries from the log start on.
     pub(crate) fn retained_size(&self) -> u64 {
         let log = self.replica.group.log();
-        let mut cached = self.purged_size.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.purged_size.lock();
         let purged = log.purged();
         if cached.0 != purged {
             *cached = (purged, log.purged_size());
@@ -270,7 +271,7 @@ impl Retention {
         }
         let last_ms = replica.machine.lock().state.last_time_ms();
         let now_ms = replica.services.now_ms();
-        let mut times = self.future_times.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.future_times.lock();
         if times.mark(last_ms, now_ms, replica.settings().retention_ms) {
             replica.cause_time_ms.fetch_max(last_ms + 1, Relaxed);
         }
@@ -444,7 +445,7 @@ impl Retention {
             return;
         }
         {
-            let mut purged_at = self.purged_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut purged_at = self.purged_at.lock();
             if !self.is_purge_due(through, *purged_at) {
                 return;
             }

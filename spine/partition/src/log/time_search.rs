@@ -1,11 +1,8 @@
 //! Kafka's look-ups by timestamp (ADR 53). Retention and native look-ups use the append time instead (`history.rs`).
 
-use std::{
-    cmp::Reverse,
-    ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{cmp::Reverse, ops::Range, sync::Arc};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{Batch, DecodeError, NO_TIMESTAMP, Offset, records};
 use arqon_spine_core::{error::Error, state::TimeIndex};
 use tokio::sync::Semaphore;
@@ -167,6 +164,6 @@ impl TimeSearch {
     }
 
     pub(crate) fn scanned(&self) -> MutexGuard<'_, TimeIndex> {
-        self.scanned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.scanned.lock()
     }
 }

@@ -3,12 +3,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use tokio::time::Instant;
 
 /// Upper bounds of the run time buckets in milliseconds. One more bucket holds the rest.
@@ -119,7 +120,7 @@ pub struct VersionMetrics(Mutex<Table>);
 impl VersionMetrics {
     /// The counters of a version, created at 0 if needed.
     pub(crate) fn get(&self, tenant: &str, labels: VersionLabels, now: Instant) -> Arc<VersionCounters> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         let counters = table.get(tenant, labels, LABEL_SET_COUNT_MAX, now);
         table.sweep(now);
         counters
@@ -133,7 +134,7 @@ impl VersionMetrics {
         running: impl Iterator<Item = (&'a str, VersionLabels)>,
         now: Instant,
     ) -> Vec<(String, VersionLabels, Arc<VersionCounters>)> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         recorded.for_each(|(tenant, labels)| drop(table.get(tenant, labels, usize::MAX, now)));
         running.for_each(|(tenant, labels)| drop(table.get(tenant, labels, LABEL_SET_COUNT_MAX, now)));
         table.sweep(now);

@@ -24,7 +24,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{client::Client, errors::of_produce, gaps::partition_key, lock, order::Link, random_id};
+use super::{client::Client, errors::of_produce, gaps::partition_key, order::Link, random_id};
 use crate::ports::client::{budget::Reservation, requests::REQUEST_OVERHEAD_SIZE};
 
 /// Bounds of the pause between two attempts to write a held batch, in milliseconds.
@@ -100,7 +100,7 @@ impl Client {
         let target = self.write_target(sent)?;
         let group = target.group;
         let log_start = target.leader.as_ref().map_or(-1, |leader| leader.log_start().0 as i64);
-        let previous = lock(&self.gaps).unknown.remove(&group);
+        let previous = self.gaps.lock().unknown.remove(&group);
         let converted = self.convert(sent, &target, true, usage).await?;
         let sequence = converted.producer.map(|producer| producer.base_sequence);
         let key = partition_key(sent.name, sent.index);
@@ -116,7 +116,7 @@ impl Client {
                 } else if producer.base_sequence >= converted.next_sequence {
                     let may_resume = || {
                         let led_for = leader.led_for();
-                        let mut gaps = lock(&self.gaps);
+                        let mut gaps = self.gaps.lock();
                         gaps.may_resume(group, previous, producer) || gaps.is_oldest_open(key, producer, led_for)
                     };
                     if converted.next_sequence == 0 && may_resume() {
@@ -139,7 +139,7 @@ impl Client {
             }
         };
         let timed_by = target.leader.ok().filter(|_| target.topic.config.kafka_timestamps().is_append_time);
-        lock(&self.gaps).record_sent(key);
+        self.gaps.lock().record_sent(key);
         Ok(Write { group, sequence, next, log_start, timed_by, task })
     }
 
@@ -278,12 +278,12 @@ impl Client {
         usage: &mut Usage,
     ) -> Result<Task, Error> {
         let Converted { request, batch, memory, .. } = converted;
-        let mut previous = lock(&self.order).take_last(group);
+        let mut previous = self.order.lock().take_last(group);
         if let Some(held) = previous.take_if(|it| it.chain.has_failed()) {
             held.wait().await;
         }
         if previous.is_none() {
-            lock(&self.order).check(group, &batch)?;
+            self.order.lock().check(group, &batch)?;
         }
         let mut chain = previous.as_ref().map(|it| it.chain.clone()).unwrap_or_default();
         let mut attempt = self.submit(request.clone(), batch.clone(), Some(chain.clone()), usage);
@@ -294,7 +294,7 @@ impl Client {
         }
         let (guard, placed) = oneshot::channel();
         let mut guard = Some(guard);
-        lock(&self.order).set_last(group, Link { chain: chain.clone(), placed });
+        self.order.lock().set_last(group, Link { chain: chain.clone(), placed });
         let client = self.clone();
         Ok(tokio::spawn(catch_panic(async move {
             let mut held_since: Option<Instant> = None;
@@ -310,16 +310,16 @@ impl Client {
                 chain.fail();
                 if let Some(previous) = previous.take() {
                     previous.wait().await;
-                    if let Err(refused) = lock(&client.order).check(group, &batch) {
+                    if let Err(refused) = client.order.lock().check(group, &batch) {
                         // An unknown outcome must not be reported as a refusal.
                         break (Err(if cause.kind == ErrorKind::UnknownOutcome { cause } else { refused }), charge);
                     }
                 }
                 if cause.kind != ErrorKind::OutOfOrder {
                     let is_memory_short = client.port.clients.budget.is_short();
-                    let hold_max = lock(&client.order).hold_max(&cause.kind, has_acks, is_memory_short);
+                    let hold_max = client.order.lock().hold_max(&cause.kind, has_acks, is_memory_short);
                     if held_since.map_or(Duration::ZERO, |since| since.elapsed()) >= hold_max {
-                        lock(&client.order).refuse(group, &batch, &cause, held_since.is_some());
+                        client.order.lock().refuse(group, &batch, &cause, held_since.is_some());
                         break (Err(cause), charge);
                     }
                     held_since.get_or_insert_with(Instant::now);

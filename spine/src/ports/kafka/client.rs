@@ -1,11 +1,8 @@
 //! An authenticated client. The other modules add the handlers of its requests.
 
-use std::{
-    collections::BTreeSet,
-    net::IpAddr,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
+use antidote::Mutex;
 use arqon_kafka::{
     Code, Encode, Request, RequestHeader,
     messages::{ShareGroupHeartbeatResponse, Uuid},

@@ -20,7 +20,6 @@ use super::{
     client::Client,
     fingerprint,
     frames::{CLOSED, End, Frames, MALFORMED},
-    lock,
     sasl::{self, Authentication, REJECTED},
 };
 use crate::ports::client::{
@@ -134,9 +133,9 @@ pub(super) async fn run(port: Arc<KafkaPort>, accepted: Accepted) -> End {
 fn check_node(port: &KafkaPort) -> Result<(), End> {
     let router = &port.clients.router;
     if !router.is_isolated() {
-        *lock(&port.connected_at) = Some(Instant::now());
+        *port.connected_at.lock() = Some(Instant::now());
     }
-    let is_isolated = lock(&port.connected_at).is_none_or(|at| at.elapsed() > ISOLATION_GRACE);
+    let is_isolated = port.connected_at.lock().is_none_or(|at| at.elapsed() > ISOLATION_GRACE);
     if router.metadata.is_starting() || router.metadata.require_usable().is_err() || is_isolated {
         return Err("the node is starting, or is cut off from the others");
     }

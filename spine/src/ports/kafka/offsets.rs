@@ -9,7 +9,7 @@ use arqon_spine_core::error::ErrorKind;
 use arqon_spine_metadata::{ExpectedTopic, Topic};
 use arqon_spine_partition::{GroupCaller, GroupView};
 
-use super::{client::Client, deduplicate, lock};
+use super::{client::Client, deduplicate};
 
 /// A negative offset deletes the committed one.
 fn commit_of(topic: &Topic, new: &NewOffset) -> Result<wire::ConsumerCommit, Code> {
@@ -92,7 +92,7 @@ impl Client {
         let topics: Vec<_> = commits.iter().map(|commit| commit.topic.clone()).collect();
         let deletes = commits.iter().flat_map(|commit| &commit.partitions).any(|new| new.position.is_none());
         let is_audited = caller.member.is_empty() && {
-            let (audited_group, audited_topics) = &*lock(&self.audited_commits);
+            let (audited_group, audited_topics) = &*self.audited_commits.lock();
             deletes || *audited_group != group || topics.iter().any(|topic| !audited_topics.contains(topic))
         };
         let commit = async move { coordinator.kafka_groups().commit(caller, commits).await };
@@ -102,7 +102,7 @@ impl Client {
         let request =
             wire::ResetConsumerGroupRequest { topic: topics.join(","), group: group.clone(), ..Default::default() };
         self.audited_group_change("ResetConsumerGroupRequest", request, commit).await?;
-        let mut audited = lock(&self.audited_commits);
+        let mut audited = self.audited_commits.lock();
         if audited.0 != group {
             *audited = (group, Default::default());
         }

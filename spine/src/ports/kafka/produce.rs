@@ -15,7 +15,7 @@ use super::{
     connection::Reply,
     errors::of_produce,
     frames::{CLOSED, End, Frames, IDLE_TIMEOUT, MALFORMED},
-    lock, random_id,
+    random_id,
 };
 
 /// A client pauses for the reported time on top of the delay. A quota's burst makes up for this much.
@@ -139,7 +139,7 @@ impl Client {
                 None => Err(too_large()),
             };
             if write.is_err() {
-                lock(&self.gaps).has_refusals = true;
+                self.gaps.lock().has_refusals = true;
             }
             partitions.push((index, write));
             if usage.converted_size > limits::FRAME_SIZE_MAX {
@@ -204,7 +204,7 @@ impl Client {
         let produced = match outcome {
             Some(Ok(offset)) => {
                 if let Some((key, next)) = next {
-                    lock(&self.gaps).record_acknowledged(key, next);
+                    self.gaps.lock().record_acknowledged(key, next);
                 }
                 let base_offset = offset.map_or(-1, |it| it as i64);
                 let append_time_ms = timed_by.and_then(|leader| leader.log_append_time_ms(offset?)).unwrap_or(-1);
@@ -212,12 +212,12 @@ impl Client {
             }
             Some(Err(cause)) => {
                 self.port.clients.metrics.count_error(wire::Error::from(cause.clone()).code());
-                lock(&self.order).report(group);
+                self.order.lock().report(group);
                 failed(of_produce(cause))
             }
             None => failed(timed_out().into()),
         };
-        let code = lock(&self.gaps).response(group, sequence, produced.code);
+        let code = self.gaps.lock().response(group, sequence, produced.code);
         ProducedPartition { code, log_start, ..produced }
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     client::{Client, printable, uuid_of},
-    deduplicate, fingerprint, lock,
+    deduplicate, fingerprint,
 };
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -98,7 +98,7 @@ impl Client {
         authorize(&session, &Need::Member(&group))
             .map_err(|cause| Code::GroupAuthorizationFailed.because(cause.message))?;
         let key = (group, self.worker_name(&id));
-        let mut all = lock(&self.port.share_members);
+        let mut all = self.port.share_members.lock();
         let members = all.entry(session.tenant.clone()).or_default();
         let known = members.remove(&key);
         if epoch < 0 {
@@ -156,7 +156,7 @@ impl Client {
     /// The live members on whose topics the client has a permission, with their groups.
     fn visible_members(&self) -> Vec<(String, Member)> {
         let session = self.session();
-        let all = lock(&self.port.share_members);
+        let all = self.port.share_members.lock();
         let is_visible =
             |member: &Member| member.subscribed.iter().all(|topic| Need::AnyOfTopic(topic).is_met_by(&session));
         let members = all.get(&session.tenant).into_iter().flatten().filter(|(_, it)| it.is_alive() && is_visible(it));

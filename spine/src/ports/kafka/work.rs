@@ -14,7 +14,7 @@ use arqon_spine_partition::{HeldLeases, Partition, PollKind, Receipt};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
-use super::{client::Client, connection::Reply, lock, random_id};
+use super::{client::Client, connection::Reply, random_id};
 
 /// Session epochs.
 const OPEN: i32 = 0;
@@ -102,7 +102,7 @@ impl Client {
 impl<'a> Worker<'a> {
     fn new(client: &'a Client, group: String, member: &str, epoch: i32) -> Self {
         let owner = (group, client.worker_name(member));
-        let session = lock(&client.share_session).take_if(|session| session.owner == owner);
+        let session = client.share_session.lock().take_if(|session| session.owner == owner);
         let partitions = if epoch == OPEN { Some(BTreeMap::new()) } else { session.map(|session| session.partitions) };
         Self { client, group: owner.0, name: owner.1, partitions, responses: BTreeMap::new() }
     }
@@ -117,7 +117,7 @@ impl<'a> Worker<'a> {
                 }
             }
             Some(partitions) => {
-                *lock(&self.client.share_session) = Some(ShareSession { owner: (self.group, self.name), partitions })
+                *self.client.share_session.lock() = Some(ShareSession { owner: (self.group, self.name), partitions })
             }
             None => {}
         }

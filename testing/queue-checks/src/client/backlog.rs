@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use rand::{RngExt, rngs::StdRng};
 
-use super::{Shared, lock, submit::publish};
+use super::{Shared, submit::publish};
 use crate::{JobOptions, check::OVERTAKE_COUNT_MAX};
 
 const BACKLOG_COUNT: usize = 10;
@@ -22,7 +22,7 @@ pub(super) async fn submit(shared: Arc<Shared>, partition: u32, mut random: StdR
         publish(&shared, &connection, (client, partition), backlog, &mut random).await;
         let mut stream = Vec::new();
         while stream.len() < 2 * OVERTAKE_COUNT_MAX && !shared.stop_flag.is_set() {
-            let waiting_count = stream.iter().filter(|job| !lock(&shared.leased).contains(*job)).count();
+            let waiting_count = stream.iter().filter(|job| !shared.leased.lock().contains(*job)).count();
             let new: Vec<u64> = (waiting_count..WAITING_COUNT).map(|_| next_job()).collect();
             let jobs = new.iter().map(|job| (*job, keyed(Some(job.to_string())))).collect();
             if !new.is_empty() && publish(&shared, &connection, (client, partition), jobs, &mut random).await {

@@ -10,7 +10,7 @@ use arqon_proto::{Batch, DecodeError, decode_stamps, wire};
 use arqon_sdk::{Client, Error};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{GROUP, Shared, gateway::SECOND_GROUP, lock, submit::cancel_one, work::MISSING_LABEL};
+use super::{GROUP, Shared, gateway::SECOND_GROUP, submit::cancel_one, work::MISSING_LABEL};
 use crate::{Fact, Outcome, ProgressDeadline, payload};
 
 const FETCH_SIZE: u32 = 1 << 20;
@@ -155,7 +155,7 @@ pub(super) async fn close(shared: &Arc<Shared>) {
 impl Shared {
     /// Whether a worker may have acknowledged the job without a result, at any of its offsets.
     fn is_acked_without_result(&self, partition: u32, jobs: &[StoredRecord], first: u64) -> bool {
-        let acked_without_result = lock(&self.acked_without_result);
+        let acked_without_result = self.acked_without_result.lock();
         jobs.iter().any(|found| {
             original_offset(found) == first && acked_without_result.contains(&(partition, found.offset, found.job))
         })

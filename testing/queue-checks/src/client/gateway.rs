@@ -5,17 +5,18 @@
 
 use std::{
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_sdk::{Client, Cost, Error, Job, NewEvent, Pulse, Replays, SilenceHook, WorkerOptions};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 
-use super::{GROUP, RETRY_DELAY, Setup, lock};
+use super::{GROUP, RETRY_DELAY, Setup};
 use crate::{Fact, PulseEnd, payload};
 
 pub(super) const OPERATOR_TYPE: &str = "rig";
@@ -122,7 +123,7 @@ impl Process {
         let client = self.client;
         SilenceHook::new(move || {
             let note = note.clone();
-            let percentile = random.upgrade().map(|random| lock(&random).random_range(0..100));
+            let percentile = random.upgrade().map(|random| random.lock().random_range(0..100));
             async move {
                 let Some(percentile) = percentile else { return std::future::pending().await };
                 if percentile < HOOK_FAILURE_PERCENT {

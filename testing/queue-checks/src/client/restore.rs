@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
-use super::{GROUP, Kind, RETRY_DELAY, Shared, admin, compose, lock, rig_admin};
+use super::{GROUP, Kind, RETRY_DELAY, Shared, admin, compose, rig_admin};
 use crate::{Event, Fact};
 
 /// Recovers what the clients of the lost cluster knew.
@@ -22,7 +22,7 @@ pub(super) fn recall(shared: &mut Shared, earlier: &[Event]) {
             Fact::Takes { job, offset, .. } => _ = leased.insert((partition, offset), *job),
             Fact::Settles { offset, alone: true, .. } => {
                 let job = leased.get(&(partition, offset)).copied().flatten();
-                lock(&shared.acked_without_result).insert((*partition, *offset, job));
+                shared.acked_without_result.lock().insert((*partition, *offset, job));
             }
             Fact::Replays { .. } if *partition == 0 => shared.earlier_replay_count += 1,
             Fact::Budgets { limit } => shared.first_budget = *limit,

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::sleep;
 
-use super::{Kind, RETRY_DELAY, Shared, lock};
+use super::{Kind, RETRY_DELAY, Shared};
 use crate::{Fact, JobOptions, payload};
 
 const BATCH_COUNT_MAX: usize = 3;
@@ -92,7 +92,7 @@ fn compose(shared: &Shared, options: &mut JobOptions, random: &mut StdRng) {
         options.fairness_key = Some(random.random_range(0..KEY_COUNT).to_string());
     }
     if options.key.is_none() && options.delay_ms == 0 && percent(random, 20) {
-        let mut to_join = lock(&shared.to_join);
+        let mut to_join = shared.to_join.lock();
         let first = to_join.len().saturating_sub(random.random_range(0..6));
         options.after = Some(to_join.split_off(first));
     }
@@ -187,7 +187,7 @@ pub(super) async fn publish(
             for (offset, job) in (produced.base_offset..).zip(jobs) {
                 let known = produced.known.iter().find(|known| known.offset == offset).map(|known| known.first);
                 shared.note(client, partition, Fact::Published { job, offset, known });
-                lock(&shared.to_join).push((partition, known.unwrap_or(offset)));
+                shared.to_join.lock().push((partition, known.unwrap_or(offset)));
                 if shared.setup.has_cancellations() && percent(random, CANCELLED_PERCENT) {
                     shared.to_cancel(partition).push(offset);
                 }

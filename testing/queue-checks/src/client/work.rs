@@ -10,7 +10,7 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 use wire::{ErrorCode, WorkReplays};
 
-use super::{GROUP, RETRY_DELAY, Shared, lock};
+use super::{GROUP, RETRY_DELAY, Shared};
 use crate::{Fact, payload};
 
 const LEASE_MS: u32 = 2_000;
@@ -179,7 +179,7 @@ impl Worker {
                 .find(|(at, ..)| *at == offset)
                 .map_or((None, false), |(_, value, again)| (*value, *again));
             self.note(Fact::Takes { job: value, offset, attempt, replay: replay.id.clone() });
-            lock(&self.shared.leased).extend(value);
+            self.shared.leased.lock().extend(value);
             jobs.push(Job { lease: wire::LeaseRef { offset, attempt }, token, value, is_retry });
         }
         let is_replay = !replay.id.is_empty();
@@ -275,7 +275,7 @@ impl Worker {
             let wire::LeaseRef { offset, attempt } = job.lease;
             self.note(Fact::Settles { offset, attempt, alone });
             if alone {
-                lock(&self.shared.acked_without_result).insert((self.partition, offset, job.value));
+                self.shared.acked_without_result.lock().insert((self.partition, offset, job.value));
             }
         }
         wire::Ack {

@@ -1,11 +1,8 @@
 //! Clients of the archive: readers of old events, and a checker of the backups.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_archive::{Error, upkeep};
 use arqon_proto::wire::ArchiveStatusRequest;
 use futures_util::FutureExt;
@@ -76,14 +73,10 @@ impl Backups {
         Self { stores, url, problems: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The gaps and the missing or damaged objects that were found so far.
     #[must_use]
     pub fn problems(&self) -> BTreeSet<String> {
-        self.lock().clone()
+        self.problems.lock().clone()
     }
 
     /// The last consistent backup must contain everything that was acknowledged before this time, in ns.
@@ -127,13 +120,15 @@ impl Backups {
                 archive.metadata(&backup, None).await?;
                 for partition in &backup.partitions {
                     let problems = upkeep::verify(&archive, partition).await?.problems;
-                    self.lock().extend(problems.iter().map(|problem| format!("{}: {problem}", partition.name)));
+                    self.problems
+                        .lock()
+                        .extend(problems.iter().map(|problem| format!("{}: {problem}", partition.name)));
                 }
             }
             Ok::<_, Error>(())
         };
         if let Err(error) = verified.await {
-            self.lock().insert(error.message);
+            self.problems.lock().insert(error.message);
         }
     }
 }

@@ -1,11 +1,8 @@
 //! A consumer group that reads the log while its members leave, rejoin and crash.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_sdk::{GroupOptions, Next};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,7 +22,7 @@ pub struct Seen(Arc<Mutex<BTreeSet<u64>>>);
 impl Seen {
     /// Locks and returns the values so far.
     pub fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,11 +1,8 @@
 //! Metadata changes under load: creates, alters and deletes topics, trims logs and moves partitions.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::wire;
 use arqon_sdk::From;
 use tokio::time::sleep;
@@ -67,7 +64,7 @@ pub struct Topics(Arc<Mutex<Recorded>>);
 
 impl Topics {
     fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// All changes, in order, and the last listing of each node.
@@ -273,8 +270,7 @@ pub type SharedTrimHistory = Arc<Mutex<TrimHistory>>;
 
 /// Periodically trims a partition and records its log start.
 pub async fn trim(access: Access, stop: Stop, trim_history: SharedTrimHistory, mut random: Random) {
-    let change =
-        |change: &dyn Fn(&mut TrimHistory)| change(&mut trim_history.lock().unwrap_or_else(PoisonError::into_inner));
+    let change = |change: &dyn Fn(&mut TrimHistory)| change(&mut trim_history.lock());
     while !stop.is_set() {
         pause(&mut random, 200..2_500).await;
         let client = access.client();

@@ -3,12 +3,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_queue_checks::{Event, Fact, Gateway, Kind, Mix, Setup, StopFlag};
 use tonic::transport::Endpoint;
 
@@ -65,7 +66,7 @@ impl Queue {
             trace::event_with(&[&text], &[client, u64::from(partition)], || {
                 format!("client {client} of {name}/{partition}: {text}")
             });
-            out.lock().unwrap_or_else(PoisonError::into_inner).push(Event { at_ns: now_ns(), client, partition, fact });
+            out.lock().push(Event { at_ns: now_ns(), client, partition, fact });
         };
         let endpoint = |url| Endpoint::from_shared(url).expect("simulated addresses are valid");
         let setup = Setup {
@@ -145,7 +146,7 @@ impl Queue {
     /// Returns the topic name and the history.
     #[must_use]
     pub fn history(&self) -> (String, Vec<Event>) {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let events = self.events.lock().clone();
         (self.setup.topic(), events)
     }
 }

@@ -3,11 +3,9 @@
 //!
 //! A batch must be stored once, however often it is sent.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{BatchBuilder, Compression, EventType, ProducerStamp, RecordParts};
 use arqon_sdk::{Client, Error, wire};
 use bytes::{Bytes, BytesMut};
@@ -49,11 +47,11 @@ pub struct ResendPool(Arc<Mutex<Vec<AckedBatch>>>);
 
 impl ResendPool {
     fn all(&self) -> Vec<AckedBatch> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn keep(&self, kept: AckedBatch, random: &mut Random) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let own = (0..all.len()).filter(|at| all[*at].client == kept.client).collect::<Vec<_>>();
         if own.len() >= KEPT_COUNT_MAX {
             all.remove(*random.pick(&own));

@@ -127,7 +127,7 @@ fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let Some((first, tail)) = rest.split_first() {
-        let byte = tail.get(..2).filter(|_| *first == b'%').and_then(super::super::encoding::unhex);
+        let byte = tail.get(..2).filter(|_| *first == b'%').and_then(|digits| hex::decode(digits).ok());
         rest = if byte.is_some() { &tail[2..] } else { tail };
         bytes.push(byte.map_or(*first, |byte| byte[0]));
     }

@@ -10,12 +10,13 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::GroupId;
 use tokio::{
     sync::watch,
@@ -40,11 +41,7 @@ pub struct NodeCompaction {
     claimed_size: AtomicU64,
 }
 
-impl NodeCompaction {
-    fn needs(&self) -> MutexGuard<'_, BTreeSet<(u64, GroupId)>> {
-        self.needs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl NodeCompaction {}
 
 /// One replica's entry in [`NodeCompaction`].
 struct Need<'a> {
@@ -56,7 +53,7 @@ impl Need<'_> {
     fn set(&mut self, size: u64, is_running: bool) {
         let node = self.replica.services.compaction();
         let group = self.replica.group.id();
-        let mut needs = node.needs();
+        let mut needs = node.needs.lock();
         needs.remove(&(self.replica.pass_size.swap(size, Relaxed), group));
         needs.extend((size > 0).then_some((size, group)));
         let previous = std::mem::replace(&mut self.claimed_size, if is_running { size } else { 0 });
@@ -114,7 +111,7 @@ impl Replica {
         let own = self.pass_size.load(Relaxed);
         let leader_count = self.status.borrow().voters.len();
         // Larger partitions keep their own space free.
-        self.services.compaction().needs().iter().rev().take(leader_count).map(|(size, _)| own.min(*size)).sum()
+        self.services.compaction().needs.lock().iter().rev().take(leader_count).map(|(size, _)| own.min(*size)).sum()
     }
 
     /// Whether this compacted partition must free space before it takes more values.

@@ -1,10 +1,7 @@
 //! Retention of an archived partition, which has two limits. The topic's retention moves the log start through the
 //! archive, one object at a time. The local retention only frees the disks, and never passes what is uploaded.
 
-use std::{
-    sync::{PoisonError, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use arqon_archive::extents;
 use arqon_proto::{
@@ -80,13 +77,13 @@ impl Retention {
 
     /// Sets, renews or releases the hold of a backup, which needs the entries after its checkpoint.
     pub(crate) fn hold_for_backup(&self, change: impl FnOnce(Option<u64>) -> Option<u64>) {
-        let mut hold = self.backup_hold.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hold = self.backup_hold.lock();
         *hold = change(hold.map(|(index, _)| index)).map(|index| (index, Instant::now()));
     }
 
     /// The last entry that can expire without failing a backup.
     pub(super) fn backup_floor(&self) -> u64 {
-        let hold = *self.backup_hold.lock().unwrap_or_else(PoisonError::into_inner);
+        let hold = *self.backup_hold.lock();
         hold.filter(|(_, at)| at.elapsed() < BACKUP_HOLD_LIFETIME).map_or(u64::MAX, |(index, _)| index)
     }
 

@@ -6,12 +6,9 @@
 //!
 //! A member that has handed over ends with its pipeline (ADR 58).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{Feature, JoinedJobs, wire::PipelineState};
 use futures_util::{StreamExt, stream};
 use roaring::RoaringTreemap;
@@ -96,7 +93,7 @@ impl Join {
 
 impl Joins {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Join>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// How many jobs of the join at `offset` were open at the last check, and how many it has.

@@ -2,12 +2,9 @@
 //!
 //! The job's stamp names the firing, and the partition accepts each firing once (`spine/state/src/firings.rs`).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use antidote::Mutex;
 use arqon_proto::{
     BatchBuilder, Compression, EventType, Feature, NEEDS_HEADER, Record, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
     labels_in, limits,
@@ -70,7 +67,7 @@ impl ScheduleRunner {
         loop {
             let schedules = changes.borrow_and_update().clone();
             self.forget_deleted(&schedules).await;
-            self.trails().retain(|name, _| schedules.iter().any(|schedule| schedule.name == *name));
+            self.trails.lock().retain(|name, _| schedules.iter().any(|schedule| schedule.name == *name));
             let active: Vec<_> = schedules.iter().filter(|schedule| !schedule.paused).filter_map(parse).collect();
             while !active.is_empty() && changes.has_changed().is_ok_and(|has_changed| !has_changed) {
                 let pause = self.fire_due(&active).await;
@@ -182,16 +179,12 @@ impl ScheduleRunner {
             return Some(false);
         }
         let run = replica.machine.lock().state.jobs().latest_run(job);
-        let known = self.trails().remove(&schedule.name).filter(|(known, _)| *known == run);
+        let known = self.trails.lock().remove(&schedule.name).filter(|(known, _)| *known == run);
         let mut trail = known.map_or_else(|| Trail::new(&at.topic, at.partition, run), |(_, trail)| trail);
         follower.advance(vec![&mut trail], FOLLOW_TIME).await;
         let state = trail.state();
-        self.trails().insert(schedule.name.clone(), (run, trail));
+        self.trails.lock().insert(schedule.name.clone(), (run, trail));
         state.map(|state| state == wire::PipelineState::Open)
-    }
-
-    fn trails(&self) -> MutexGuard<'_, BTreeMap<String, (u64, Trail)>> {
-        self.trails.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn submit(&self, schedule: &Schedule, firing: ScheduleFiring) -> Result<(), Error> {

@@ -2,12 +2,9 @@
 //!
 //! Holds are kept only in memory. If one is lost, the cancellation takes another round.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use antidote::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 const HOLD_TIME: Duration = Duration::from_secs(5);
@@ -18,7 +15,7 @@ pub(crate) struct StepHolds(Mutex<BTreeMap<u64, Instant>>);
 
 impl StepHolds {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns false if the run is held already. That hold is not extended.

@@ -2,10 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::Mutex;
 use arqon_proto::{
     declared_schemas, limits,
     wire::{OperatorStop, Promotion, WorkerPool},
@@ -102,12 +103,12 @@ impl KnownWorkers {
         self.by_group.entry(group.to_owned()).or_default().insert(name.clone(), worker);
         self.count += 1;
         self.first_asked_at.get_or_insert(request.since);
-        self.declared.get_mut().unwrap_or_else(PoisonError::into_inner).clear();
+        self.declared.get_mut().clear();
     }
 
     /// The schemas of a group's workers, including those that are busy. Locks the partition's state.
     pub(crate) fn declared(&self, replica: &Replica, group: &str) -> Arc<Declared> {
-        let mut cache = self.declared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.declared.lock();
         cache.retain(|_, declared| declared.computed_at.elapsed() < CACHE_LIFETIME);
         cache.entry(group.to_owned()).or_insert_with(|| Arc::new(self.find_declared(replica, group))).clone()
     }

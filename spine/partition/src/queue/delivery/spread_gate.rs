@@ -10,10 +10,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use antidote::{Mutex, MutexGuard};
 use arqon_proto::{DecodeError, Feature, key_hash, records, wire};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error},
@@ -91,7 +92,7 @@ impl SpreadGate {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<GroupGate>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// A group that was deleted and created again has a queue with another id, and starts without knowledge.
@@ -138,7 +139,7 @@ fn keys_of(unsent: &Unsent<'_>, jobs: &BTreeMap<u64, u32>) -> Result<BTreeMap<u6
 
 impl GroupGate {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, EarlierJobs>> {
-        self.earlier.lock().unwrap_or_else(PoisonError::into_inner)
+        self.earlier.lock()
     }
 
     /// Asks the leaders which jobs from before each of these `counts` the group has yet to settle.
