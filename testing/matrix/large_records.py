@@ -242,7 +242,7 @@ PATHS = {
 
 # The explanations for the manual.
 REFUSED = {
-    "queue": "Older workers could not read such a job. Queues, results and dead letters have large payloads instead.",
+    "queue": "Queues, results and dead letters have large payloads instead.",
     "stream": "Write more chunks instead.",
     "restore into a queue": "A queue takes no large records. Restore to an events topic.",
     "edge to a lower limit": "It would fail on every large event, so it needs a `map` or a `when`.",

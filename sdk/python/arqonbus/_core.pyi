@@ -801,8 +801,6 @@ class Topic:
     def topic_class(self) -> str:
         """What the topic holds, such as `jobs` or `results`."""
     @property
-    def _has_job_logs(self) -> bool: ...
-    @property
     def _app_versions(self) -> list[str]:
         """Each `APP@VERSION` that gets the queue's new jobs."""
     @property

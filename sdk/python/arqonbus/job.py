@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
-from . import _core, arrays, compat, typed, values
+from . import _core, arrays, typed, values
 from .call_log import CallLog
 from .connection import logger
 from .errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
@@ -120,7 +120,7 @@ def _with_tags(text: str, is_exclusive: bool) -> Any:
     )
     # The SDK writes no whole payload with these tags, so the object is the submitter's own.
     is_own = isinstance(payload, bytes | float) or arrays.is_array(payload)
-    return DECODER.decode(text) if is_own or compat.IS_0_3 else payload
+    return DECODER.decode(text) if is_own else payload
 
 
 def _reject_constant(name: str) -> None:
@@ -301,7 +301,7 @@ class Execution:
         """Reports a handler's exception. Returns a `Retry` if the subscription retries it, or else the exception."""
         _report(self, problem)
         options = self.subscription.options
-        if self.subscription.has_job_logs and options.get("tracebacks", True):
+        if options.get("tracebacks", True):
             self.job.log(_traceback_of(problem))
         if not self.retries_on(problem):
             return problem
@@ -334,7 +334,7 @@ class Execution:
     def _result(self, returned: object) -> _core.NewEvent:
         if self.rejection:
             return self._failure(self.rejection)
-        if returned is None and (self._has_published or self.job.is_lost or compat.IS_0_3):
+        if returned is None and (self._has_published or self.job.is_lost):
             return self._failure("the handler returned nothing and published no result")
         try:
             if isinstance(returned, _core.NewEvent):

@@ -208,12 +208,6 @@ class Pager:
         count = min(self._remaining or PAGE_COUNT_MAX, PAGE_COUNT_MAX)
         return _core.list_jobs(core, self._topic, self._filter, count, self._cursor)
 
-    def stop_following(self) -> bool:
-        """Continues without `pipeline=True`, and returns whether that was set."""
-        was_following: bool = self._filter["pipeline"]
-        self._filter["pipeline"] = False
-        return was_following
-
     def advance(self, response: Response) -> JobPage:
         jobs, self._cursor, filter_error, unknown_count = response
         if unknown_count:

@@ -180,7 +180,7 @@ class LocalBus:
 
     @property
     def _pidfds(self) -> list[int]:
-        """For tests, including those of earlier releases. Only on Linux."""
+        """For tests. Only on Linux."""
         return [os.pidfd_open(pid) for pid in self.info["pids"]]
 
     def _release(self) -> str:

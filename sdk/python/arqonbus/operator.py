@@ -434,8 +434,7 @@ class Operator:
     ) -> Subscription:
         handler, options = subscribed
         operator_type = self._registration["operator_type"]
-        has_job_logs = queue._has_job_logs
-        if captures_logging := has_job_logs and options.get("capture_logging", False):
+        if captures_logging := options.get("capture_logging", False):
             capture_logging()
         batch_size = int(options.get("batch_size", 0))
         return Subscription(
@@ -452,7 +451,6 @@ class Operator:
             provenance=self._provenance,
             batch_size=min(batch_size, 1) if queue.exclusive else batch_size,
             linger=seconds(options.get("linger", LINGER)),
-            has_job_logs=has_job_logs,
             captures_logging=captures_logging,
             app_version=self.app_version,
         )

@@ -58,7 +58,7 @@ async def retry_steps(
         warn_of_pins(pins, "`arqon job retry --pipeline --live`")
         await gather([steps.retry(False)])
     except BusError as problem:
-        if problem.code != "UPGRADE_UNFINISHED" and (problem.retryable or isinstance(problem, UnknownOutcome)):
+        if problem.retryable or isinstance(problem, UnknownOutcome):
             raise
         return str(problem)
     reason: str | None = steps.skipped[1]

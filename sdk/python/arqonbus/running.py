@@ -43,8 +43,6 @@ class Subscription:
     batch_size: int
     """0 if the handler takes single jobs."""
     linger: float
-    has_job_logs: bool
-    """Whether the cluster stores job logs."""
     captures_logging: bool
     app_version: str | None
     """`APP@VERSION`, to which the jobs that the handler submits are pinned."""

@@ -165,10 +165,6 @@ class StreamWriter(WriterBase):
         require_effects("write a stream")
         self._core.end(reason).wait()
 
-    def give_up(self, reason: str) -> None:
-        """Deprecated alias of `abort`."""
-        self.abort(reason)
-
     def close(self) -> None:
         """Flushes queued chunks and closes the writer, leaving the stream open."""
         self._core.close().wait()
@@ -213,10 +209,6 @@ class AsyncStreamWriter(WriterBase):
         """See `StreamWriter.abort`."""
         require_effects("write a stream")
         await self._wait(self._core.end(reason))
-
-    async def give_up(self, reason: str) -> None:
-        """Deprecated alias of `abort`."""
-        await self.abort(reason)
 
     async def close(self) -> None:
         """See `StreamWriter.close`."""

@@ -69,7 +69,7 @@ class SweepJob:
     has_outcome: bool = False
     """Whether a run has ended. If the job still waits, it was retried."""
     repeats: int = 0
-    """The last part of its id. Clients up to 0.3.0 retry a point under the next number, without a link."""
+    """The last part of its id. A retry that was stored without a link has the next number."""
     awaited_run: tuple[int, int] | None = None
     """The existing run whose result it waits for, if it was not submitted."""
     is_resumed: bool | None = None
@@ -281,7 +281,8 @@ class SweepBase(ABC):
                     job.has_outcome = False
                     self._waiting[job.number] = job
                     self._to_resume.append((job, earlier_run))
-                elif self._is_ordered(job) and await self._list_back_to(f"{job.job_id}/0"):
+                elif self._is_ordered(job):
+                    await self._list_back_to(f"{job.job_id}/0")
                     job.has_outcome = False
                     self._waiting[job.number] = job
                     self._held_retries[job.number] = HeldRetry(ended, is_rerun, earlier_run, error, version)
@@ -336,8 +337,8 @@ class SweepBase(ABC):
     async def _retry(
         self, job: SweepJob, ended: _core.Event | str, is_rerun: bool, partition: int, offset: int
     ) -> None:
-        """Retries a run. If an older client has done so without a link, submits that job's id to get its outcome."""
-        can_list = await self._list_back_to(f"{job.job_id}/0")
+        """Retries a run. If a retry is already stored without a link, submits that job's id to get its outcome."""
+        await self._list_back_to(f"{job.job_id}/0")
         may_have_fired = await self._may_have_fired(ended)
         if self._is_cancelled:
             return
@@ -348,7 +349,7 @@ class SweepBase(ABC):
                 return
         if retry_id in self._listed and (self._is_exclusive or self._listed[retry_id][0] != partition):
             self._submit(job, retry_id)
-        elif retry_id not in self._listed and (repeat_id in self._listed or not can_list):
+        elif retry_id not in self._listed and repeat_id in self._listed:
             job.repeats += 1
             self._submit(job, repeat_id)
         else:
@@ -360,14 +361,12 @@ class SweepBase(ABC):
         (answers,) = await self._all([_core.may_have_fired(self._client, self.topic, [ended])])
         return any(answers)
 
-    async def _list_back_to(self, job_id: str | None) -> bool:
-        """Continues the listing, newest first, to this job or its end. Returns `False` if the cluster cannot list jobs."""
+    async def _list_back_to(self, job_id: str | None) -> None:
+        """Continues the listing, newest first, to this job or its end."""
         while job_id not in self._listed and not self._listing.is_finished:
             try:
                 page = await self._next_page(self._listing)
             except BusError as problem:
-                if problem.code == "UPGRADE_UNFINISHED":
-                    return False
                 if problem.retryable:
                     continue
                 raise
@@ -379,15 +378,9 @@ class SweepBase(ABC):
                 if listed.retry_of is None:
                     run = self._listed.setdefault(listed.job_id, (listed.partition, listed.latest_run or listed.offset))
                     self._listed_ms.setdefault(run, listed.time_ms)
-        return True
 
     async def _next_page(self, pager: Pager) -> list[ListedJob]:
-        try:
-            (page,) = await self._all([pager.request(self._client)])
-        except BusError as problem:
-            if problem.code == "UPGRADE_UNFINISHED" and pager.stop_following():
-                return []
-            raise
+        (page,) = await self._all([pager.request(self._client)])
         # A job whose final outcome is unknown here is still retried when its result arrives.
         jobs, cursor, filter_error, _ = page
         return pager.advance((jobs, cursor, filter_error, 0)).jobs
@@ -487,7 +480,7 @@ class SweepBase(ABC):
         await self._wait(lambda: known(index) is not None)
         return known(index)
 
-    async def _rows(self, read: Callable[[_core.Event], Any] = values.cell_of) -> list[dict[str, Any]]:
+    async def _rows(self, read: Callable[[_core.Event], Any] = values.value_of) -> list[dict[str, Any]]:
         await self._wait(lambda: False)
         points = [point for point in self._points if point is not None]
         if len(self.operator_versions) > 1:

@@ -41,7 +41,7 @@ class SweepPoint:
             raise self.error
         return None if self.result is None else self.result.json(kind, raw=raw)
 
-    def row(self, read: Callable[[_core.Event], Any] = values.cell_of) -> dict[str, Any]:
+    def row(self, read: Callable[[_core.Event], Any] = values.value_of) -> dict[str, Any]:
         """Returns the parameters, the result's fields and `error` as one dict. `read` decodes the result.
 
         A result field with the same name as a parameter gets the prefix `result_`.

@@ -9,15 +9,12 @@ import reprlib
 from collections import abc
 from contextlib import suppress
 from copy import copy
-from datetime import date, time, timedelta
-from decimal import Decimal
+from datetime import date, time
 from functools import lru_cache, partial
-from pathlib import PurePath
-from types import NoneType, UnionType
+from types import UnionType
 from typing import Annotated, Any, Literal, NewType, NotRequired, Required, Union, get_args, get_origin
-from uuid import UUID
 
-from . import compat, hints, unions, values
+from . import hints, unions, values
 from .arrays import class_of
 from .errors import Invalid
 from .tags import TaggedPayload
@@ -26,21 +23,16 @@ CONFIG: Any = {"strict": True, "arbitrary_types_allowed": True}
 JSON_MODE_ERRORS = ("json_invalid", "needs_python_object", "dataclass_exact_type", "is_instance_of", "tuple_type")
 """The value may still be valid. After a before-validator, pydantic no longer knows that it came from JSON."""
 
-Rules = Literal["default", "0.3", "pydantic"]
-"""With `0.3`, a union takes its first member that fits, and a TypedDict any object. `pydantic` leaves unions alone."""
+Rules = Literal["default", "pydantic"]
+"""`pydantic` leaves unions alone."""
 
 
 def decode(payload: bytes, kind: Any, raw: bool = False) -> Any:
     """Implements `Event.json`."""
     if kind is None:
-        return json.loads(payload) if raw or compat.IS_0_3 else values.loads(payload)
+        return json.loads(payload) if raw else values.loads(payload)
     # `Literal[1] | str` equals `str | Literal[1]`, but the order decides.
-    reader = _cached_reader(kind, repr(kind), "0.3" if compat.IS_0_3 else "default")
-    if compat.IS_0_3 and values.has_tags(payload):
-        # Tags are restored only for a type that cannot be read without them, such as `bytes`.
-        with suppress(Invalid):
-            return reader.read(payload, raw=True)
-    return reader.read(payload, raw=raw)
+    return _cached_reader(kind, repr(kind), "default").read(payload, raw=raw)
 
 
 @lru_cache(maxsize=256)
@@ -131,7 +123,7 @@ def object_type(name: str, fields: dict[str, Any], required: abc.Container[str],
 
 def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
     """Adds validators for the parts of a type that pydantic does not know, at any depth outside its own models."""
-    from pydantic import Field, JsonValue, PlainValidator
+    from pydantic import JsonValue, PlainValidator
 
     if kind is JsonValue:
         return kind
@@ -144,8 +136,6 @@ def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
         return kind
     if (constructor := _constructor(origin, arguments)) is not None:
         return Annotated[Any, PlainValidator(partial(construct, kind, constructor))]
-    if rules == "0.3" and hints.is_typed_dict(kind):
-        return dict[str, Any]
     if (declared := hints.fields_of(kind)) is not None:
         fields = {name: _supported(hint, (*enclosing, origin), rules) for name, hint in declared.items()}
         if hints.is_typed_dict(kind):
@@ -154,17 +144,10 @@ def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
         return _dataclass(origin, fields, changed) if changed else kind
     if origin is Annotated:
         inner = _supported(arguments[0], enclosing, rules)
-        # 0.3.0 ignored metadata.
-        return inner if rules == "0.3" else Annotated[(inner, *arguments[1:])]
+        return Annotated[(inner, *arguments[1:])]
     is_union = origin in (Union, UnionType)
     members = unions.disambiguated(arguments) if is_union and rules == "default" else arguments
     parts = tuple(_supported(member, enclosing, rules) for member in members)
-    if is_union and rules == "0.3" and len(set(parts) - {NoneType}) > 1:
-        # 0.3.0 could not read these types, and passed over them.
-        parts = tuple(
-            sorted(parts, key=lambda it: hints.is_subclass(it, bytes | Decimal | PurePath | timedelta | UUID))
-        )
-        return Annotated[Union[parts], Field(union_mode="left_to_right")]  # noqa: UP007 - known only at run time
     if origin in (Required, NotRequired):
         return parts[0]
     if origin in (abc.Collection, abc.Iterable):

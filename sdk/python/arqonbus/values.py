@@ -25,7 +25,7 @@ from enum import Enum
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NewType, get_args, get_origin, get_type_hints
 
-from . import arrays, compat, tables
+from . import arrays, tables
 from .arrays import class_of
 from .errors import Invalid
 
@@ -163,8 +163,6 @@ def _plain(value: Any, form: Form, root: str, path: str) -> Any:
         return [_plain(part, form, root, f"{path}[{index}]") for index, part in enumerate(value)]
     try:
         if isinstance(value, float):
-            if form == "plain" and compat.IS_0_3:
-                raise ValueError("Out of range float values are not JSON compliant")
             return {"$float": json.dumps(value)}
         if isinstance(value, str):
             return value.encode().decode()
@@ -224,8 +222,6 @@ def _simplified(form: Form, value: Any) -> Any:
 
 
 def _table(table: Any, is_tagged: bool) -> Any:
-    if not is_tagged and compat.IS_0_3 and isinstance(table, class_of("pandas", "Series")):
-        return table.tolist()
     if not is_tagged and (plain := tables.plain_series(table)) is not None:
         return plain
     for encode in tables.as_columns, tables.as_arrow:
@@ -282,8 +278,3 @@ def value_of(event: Event, *, raw: bool = False) -> Any:
     with suppress(UnicodeDecodeError):
         return payload if content == "bytes" else payload.decode()
     return payload
-
-
-def cell_of(event: Event) -> Any:
-    """A handler's result in the table of a sweep."""
-    return value_of(event, raw=compat.IS_0_3)

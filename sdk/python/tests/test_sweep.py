@@ -112,7 +112,7 @@ def test_the_latest_run_decides_whoever_retried_it(bus: BusClient, jobs: str, or
 
 
 @pytest.mark.parametrize("retry_id", ["{point}/1", "retry-{run.partition}-{run.offset}"])
-def test_unlinked_retries_of_older_clients_count(bus: BusClient, jobs: str, retry_id: str) -> None:
+def test_retries_that_were_stored_without_a_link_count(bus: BusClient, jobs: str, retry_id: str) -> None:
     jobs = bus.create_topic(f"unlinked-{jobs}", partitions=3).name
     points = [{"number": 3}] * 6
     with squares(bus, jobs, bad=3):

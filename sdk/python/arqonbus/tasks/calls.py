@@ -188,7 +188,7 @@ class Call(Generic[R_co]):
         except AccessDenied as problem:
             logger.warning("cannot check the order of the members of the earlier join %s: %s", follow_up, problem)
             return False
-        # A worker of 0.4.0 sets no digest.
+        # A join may have been stored without a digest.
         return stored is not None and stored.headers.get(MEMBERS_HEADER) not in (None, self._members_digest())
 
     def _members_digest(self) -> str:
@@ -346,7 +346,7 @@ class Call(Generic[R_co]):
         # A job that cannot be read or parsed is still the step.
         with suppress(BusError, ValueError):
             if (event := _read_run(bus, *run.location)) is not None:
-                # A worker of 0.4.0 sets no digest.
+                # A join may have been stored without a digest.
                 if event.headers.get(MEMBERS_HEADER) not in (None, self._members_digest()):
                     return True
                 return bool(json.loads(event.payload or bus.resolve_payload(event).payload) != json.loads(self.payload))

@@ -157,8 +157,8 @@ def _end(job: JobMessage, problem: BusError) -> object:
 def _joined_values(bus: BusClient, follow_up: JobMessage, read: Callable[[str, Event], Any]) -> list[Any]:
     """The results of a join's members.
 
-    A member is still open if it was just retried, or if the cluster is too old to follow handovers. The follow-up then
-    returns to its queue, because waiting here could take the slots that the members need.
+    A member is still open if it was just retried. The follow-up then returns to its queue, because waiting here
+    could take the slots that the members need.
     """
     outcomes, results, started = bus._outcomes(follow_up), [], time.time()
     while (joined := run_blocking(next_joined(blocking, outcomes, 0.0))) is not None:

@@ -17,7 +17,7 @@ from .task import Task
 POLL_SECONDS = 0.25
 RETRY_SECONDS = 10.0
 REPORT_TIMEOUT = 60.0
-"""Seconds that the bus may take to say whether a version is live. A Shield of 0.4.0 never does."""
+"""Seconds that the bus may take to say whether a version is live."""
 
 
 class Settings:
@@ -37,7 +37,7 @@ class Settings:
         _, worker = run.workers[0]
         now = time.monotonic()
         if worker.live_jobs == "UNSPECIFIED" and now > self._started + REPORT_TIMEOUT:
-            self._report("it is unknown whether its version is live; check the connection, and upgrade any Shield")
+            self._report("it is unknown whether its version is live; check the connection")
         elif worker.live_jobs != "ALL":
             self._due = 0.0
         elif now >= self._due:

@@ -58,7 +58,7 @@ def test_a_handler_states_the_outcome(bus: BusClient, jobs: str, how: str) -> No
     assert review.headers == {}
     failed = failure(bus, jobs, {"result": {"loss": 9}, "outcome": "failed"})
     assert (failed.outcome, failed.traceback) == ("failed", None)
-    assert failed.result.json()["error"], "older clients read only the payload"
+    assert failed.result.json()["error"], "some readers see only the payload"
     assert 'outcome is "cancelled"' in str(failure(bus, jobs, {"result": {}, "outcome": "cancelled"}))
 
 

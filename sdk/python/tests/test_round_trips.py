@@ -1,21 +1,19 @@
-"""Behaviour that programs for earlier releases rely on. `testing/releases/` runs those releases' own tests."""
+"""Values are read as they were sent, and an unreadable large payload fails only its own event."""
 
-import math
 import pickle
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from enum import Enum, IntEnum
-from importlib import import_module
 from itertools import islice
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Generic, TypedDict, TypeVar
+from typing import Any, Generic, TypeVar
 from uuid import UUID
 
 import pytest
 from pydantic import BaseModel, JsonValue
 
-from arqonbus import AccessDenied, App, BusClient, Event, Invalid, JobFailed, JobMessage, LocalBus, compat, new_event
+from arqonbus import AccessDenied, App, BusClient, Event, JobMessage, LocalBus, new_event
 
 T = TypeVar("T")
 OWN_BYTES = {"$bytes": "aGk="}
@@ -40,10 +38,6 @@ class Order(Generic[T]):
 class Signed(BaseModel):
     signature: dict[str, str]
     content: bytes
-
-
-class Point(TypedDict):
-    x: int
 
 
 def event_of(value: Any) -> Event:
@@ -78,9 +72,7 @@ def test_a_value_is_read_as_it_was_sent(kind: Any, sent: Any) -> None:
     assert repr(event_of(sent).json(kind)) == repr(sent)
 
 
-@pytest.mark.parametrize("is_0_3", [False, True])
-def test_a_task_gets_and_returns_what_was_sent(bus: BusClient, monkeypatch: pytest.MonkeyPatch, is_0_3: bool) -> None:
-    monkeypatch.setattr(compat, "IS_0_3", is_0_3)
+def test_a_task_gets_and_returns_what_was_sent(bus: BusClient) -> None:
     sent = Order(Mode.OFF, "20261224", OWN_BYTES)
     app = App()
     app.bus = bus
@@ -131,27 +123,3 @@ def test_a_large_payload_without_access_fails_only_when_it_is_read(tmp_path: Pat
         token_file.write_text(token)
         lines = local.run("consume", "a.jobs", "--from=earliest", "--stop-at-end", "--json", "--token-file", token_file)
         assert ["payload_artifact" in line for line in lines.splitlines()] == [True, False]
-
-
-def test_the_option_gives_the_values_of_0_3_0(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compat, "IS_0_3", True)
-    assert event_of({"a": import_module("pandas").Series({"x": 1})}).json() == {"a": [1]}
-    assert dict(event_of({"x": "text"}).json(Point)) == {"x": "text"}
-    assert event_of(["2026-12-24", [1]]).json(list[str | date | tuple[int] | list[int]]) == ["2026-12-24", (1,)]
-    assert event_of({"a": OWN_BYTES}).json() == JobMessage({"a": OWN_BYTES}).payload == {"a": OWN_BYTES}
-    assert event_of([b"hi"]).json(list[bytes]) == [b"hi"]
-    with pytest.raises(Invalid, match=r"at a\[0\]"):
-        new_event({"a": [math.nan]})
-
-
-@pytest.mark.parametrize("result", [None, math.nan])
-def test_the_option_fails_the_results_that_0_3_0_failed(
-    bus: BusClient, jobs: str, monkeypatch: pytest.MonkeyPatch, result: float | None
-) -> None:
-    bus.register_operator(jobs)
-    bus.subscribe(jobs, lambda *_: result)
-    bus.start()
-    assert bus.submit(jobs, {}).result(30).outcome == "succeeded"
-    monkeypatch.setattr(compat, "IS_0_3", True)
-    with pytest.raises(JobFailed):
-        bus.submit(jobs, {}).result(30)
