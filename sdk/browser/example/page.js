@@ -34,7 +34,6 @@ function start() {
     client = connect({
       url: url.value,
       getToken: () => token.value,
-      tokenIn: given.get("tokenIn") ?? "subprotocol",
       onStatus: show,
     });
     follow();

@@ -15,7 +15,7 @@ const USED_FIELDS = {
   Frame: `request_id hello welcome error produce produced fetch fetched describe_topic topic_description credit ping pong
     list_offsets offsets_listed describe_job job_description`,
   Hello: "version token client credit_bytes version_max sees_added_partitions",
-  Welcome: "version tenant frame_size_max token_ms batch_limit",
+  Welcome: "version tenant frame_size_max token_ms batch_limit completes_and_watches",
   BatchLimit: "events bytes",
   Error: "code message field retry_after_ms duplicates log_start exact blocked",
   Duplicate: "sequence offset",

@@ -5,7 +5,7 @@ import { encodeRecord } from "./batch.js";
 import { BusError, invalid } from "./error.js";
 import { TOMBSTONE_HEADER, type BusEvent } from "./event.js";
 import { xxh128 } from "./hash.js";
-import { formatOf, JOB_OPTIONS, jobHeaders, type JobOptions } from "./job-options.js";
+import { JOB_HEADERS, jobHeaders, type JobOptions } from "./job-options.js";
 import { CLOSE_MS_MAX, LARGE_RECORD_PAYLOAD_SIZE_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
 import type { Entry } from "./pipeline.js";
 import { Link, type ConnectOptions, type Status } from "./link.js";
@@ -13,6 +13,7 @@ import { PartitionWriter } from "./partition-writer.js";
 import { bytesOf, encodePayload, type Payload } from "./payload.js";
 import { Publisher } from "./publisher.js";
 import { Results, type Receipt } from "./results.js";
+import { checkFormat } from "./server-version.js";
 import { abortable, sleep } from "./retry.js";
 import { StreamReader, type ReadStreamsOptions } from "./stream-reader.js";
 import { StreamWriter, type StreamOptions } from "./stream-writer.js";
@@ -123,7 +124,7 @@ export class Client {
     const description = await this.describe(topic, options.signal);
     checkStreamsTopic(description);
     const sink = new PartitionWriter(this.link, description, candidatePartitions(description, key)[0], xxh128(key));
-    const writer = new StreamWriter(id, options, (record) => this.enqueue(topic, sink, { record, key, format: 0 }));
+    const writer = new StreamWriter(id, options, (record) => this.enqueue(topic, sink, { record, key }));
     try {
       await abortable(writer.flush(), options.signal);
     } catch (error) {
@@ -181,6 +182,7 @@ export class Client {
 
   private readonly describe = async (topic: string, signal?: AbortSignal): Promise<TopicDescription> => {
     const { value } = await this.link.request({ $case: "describeTopic", value: { topic } }, "topicDescription", signal);
+    checkFormat(value);
     return { ...value, partitions: [...value.partitions, ...(value.growth?.added ?? [])] };
   };
 
@@ -196,16 +198,15 @@ export class Client {
     const record = encodeRecord(fields, LARGE_RECORD_PAYLOAD_SIZE_MAX);
     const payloadSize = fields.payload.length;
     // All submissions of a job id must reach the same partition to be deduplicated.
-    const partitionKey = key.length > 0 ? key : (bytesOf(headers[JOB_OPTIONS.id.header]) ?? key);
-    const format = type === JOB ? formatOf(headers) : 0;
-    return this.enqueue(topic, this.publisher(topic), { record, key: partitionKey, format, payloadSize }, signal);
+    const partitionKey = key.length > 0 ? key : (bytesOf(headers[JOB_HEADERS.id]) ?? key);
+    return this.enqueue(topic, this.publisher(topic), { record, key: partitionKey, payloadSize }, signal);
   }
 
   /** Counts an event toward the send buffer until it is written. Throws at once if it is not accepted. */
   private enqueue(
     topic: string,
     sink: Publisher | PartitionWriter,
-    { record, key, format, payloadSize }: Pick<Entry, "record" | "key" | "format" | "payloadSize">,
+    { record, key, payloadSize }: Pick<Entry, "record" | "key" | "payloadSize">,
     signal?: AbortSignal,
   ): Promise<Receipt> {
     signal?.throwIfAborted();
@@ -227,7 +228,6 @@ export class Client {
         serial: this.serial++,
         record,
         key,
-        format,
         payloadSize,
         isWithdrawn: false,
         isInFlight: false,

@@ -2,6 +2,7 @@ import { asBusError, badData, BusError, fromWire } from "./error.js";
 import { decodeFrame, encodeFrame, type Body } from "./frame.js";
 import { BUFFERED_POLL_MS, BUFFERED_SIZE_MAX, CREDIT_HELD_SIZE_MAX, CREDIT_SIZE, HANDSHAKE_MS_MAX } from "./limits.js";
 import { sleep } from "./retry.js";
+import { checkWelcome } from "./server-version.js";
 import type { BatchLimit, Welcome } from "./wire.js";
 
 /** The subprotocol of the client protocol, version 1. */
@@ -50,6 +51,7 @@ export class Connection {
     this.welcomed = new Promise((resolve, reject) => {
       this.onWelcome = ({ body }) => {
         if (body.$case !== "welcome") return;
+        checkWelcome(body.value);
         this.frameSizeMax = body.value.frameSizeMax || Infinity;
         this.batchLimit = body.value.batchLimit;
         resolve(body.value);
@@ -213,8 +215,7 @@ function closed(code: number, reason: string, url: string, wasOpen: boolean): Bu
 }
 
 function unreachable(url: string, reason: string): BusError {
-  // Strip the query, which contains the token.
-  const [address, query] = url.split("?", 2);
-  const hint = query ? ", or the token was rejected (browsers do not report which)" : "";
-  return new BusError("UNREACHABLE", `cannot reach ${address}: ${reason}${hint}`);
+  // Strip the query, which may contain a secret.
+  const [address] = url.split("?");
+  return new BusError("UNREACHABLE", `cannot reach ${address}: ${reason}`);
 }

@@ -22,17 +22,17 @@ export interface JobOptions {
   fairnessKey?: string;
 }
 
-/** Tested against `proto/job-options.json`. A cluster with an older format would ignore the header. @internal */
-export const JOB_OPTIONS: Record<keyof JobOptions, { header: string; format: number }> = {
-  delayMs: { header: "arqonbus-delay-ms", format: 4 },
-  dueMs: { header: "arqonbus-due-ms", format: 4 },
-  timeToLiveMs: { header: "arqonbus-ttl-ms", format: 4 },
-  expiresMs: { header: "arqonbus-expires-ms", format: 4 },
-  priority: { header: "arqonbus-priority", format: 4 },
-  id: { header: "arqonbus-job-id", format: 4 },
-  inOrder: { header: "arqonbus-in-order", format: 4 },
-  needs: { header: "arqonbus-needs", format: 10 },
-  fairnessKey: { header: "arqonbus-fairness-key", format: 10 },
+/** Tested against `proto/job-options.json`. @internal */
+export const JOB_HEADERS: Record<keyof JobOptions, string> = {
+  delayMs: "arqonbus-delay-ms",
+  dueMs: "arqonbus-due-ms",
+  timeToLiveMs: "arqonbus-ttl-ms",
+  expiresMs: "arqonbus-expires-ms",
+  priority: "arqonbus-priority",
+  id: "arqonbus-job-id",
+  inOrder: "arqonbus-in-order",
+  needs: "arqonbus-needs",
+  fairnessKey: "arqonbus-fairness-key",
 };
 
 /** @internal */
@@ -41,14 +41,9 @@ export function jobHeaders(options: JobOptions): Record<string, string> {
   if ([needs].flat().includes("")) throw invalid("needs", "has an empty label");
   const values = { ...options, inOrder: inOrder ? "key" : undefined, needs: String(needs) || undefined };
   const headers: Record<string, string> = {};
-  for (const [name, { header }] of Object.entries(JOB_OPTIONS)) {
+  for (const [name, header] of Object.entries(JOB_HEADERS)) {
     const value = values[name as keyof JobOptions];
     if (value !== undefined) headers[header] = String(value);
   }
   return headers;
-}
-
-/** The cluster format that a job with these headers needs. @internal */
-export function formatOf(headers: Record<string, string>): number {
-  return Math.max(...Object.values(JOB_OPTIONS).map(({ header, format }) => (header in headers ? format : 0)));
 }

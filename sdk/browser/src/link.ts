@@ -23,8 +23,6 @@ export interface ConnectOptions {
   url: string | URL | readonly (string | URL)[];
   /** Returns a token. Called at startup, before the current token expires, and after a token is rejected. */
   getToken: () => string | Promise<string>;
-  /** How the token is sent. Use `query` only for older Shields, because proxies may log it. */
-  tokenIn?: "subprotocol" | "query";
   /** Called whenever the connection status changes. */
   onStatus?: (status: Status) => void;
   /** Reconnect backoff: a random delay of up to `first`, doubling with each failure up to `longest`. */
@@ -35,7 +33,10 @@ export interface ConnectOptions {
 
 /** The connection status. */
 export interface Status {
-  /** `waiting`: disconnected, and retrying soon. `closed`: by `close()`, or because the first token was rejected. */
+  /**
+   * `waiting`: disconnected, and retrying soon. `closed`: by `close()`, or because the first token was rejected or the
+   * Shield is too old.
+   */
   readonly state: "connecting" | "open" | "waiting" | "closed";
   /** Why it is not open. */
   readonly error?: BusError;
@@ -179,7 +180,8 @@ export class Link {
       }
       const isRejected = isRejection(error);
       rejections += Number(isRejected);
-      if (isRejected && rejections > 1 && !wasConnected) {
+      const mayAcceptNewToken = rejections === 1 && error.code !== "UNSUPPORTED_VERSION";
+      if (isRejected && !mayAcceptNewToken && !wasConnected) {
         this.close(error);
         return;
       }
@@ -233,9 +235,7 @@ export class Link {
         "is missing in this runtime; pass that option, or start Node 20 with --experimental-websocket",
       );
     const url = new URL(address);
-    const protocols = [SUBPROTOCOL];
-    if (this.options.tokenIn === "query") url.searchParams.set("access_token", this.token);
-    else protocols.push(`arqonbus.bearer.${this.token}`);
+    const protocols = [SUBPROTOCOL, `arqonbus.bearer.${this.token}`];
     try {
       return new (this.options.WebSocket ?? WebSocket)(url, protocols);
     } catch (cause) {
@@ -259,9 +259,8 @@ export class Link {
 
   /** Re-authenticates the open connection with a new token, well before the current one expires. */
   private async renew(connection: Connection, lifetimeMs: number): Promise<void> {
-    // Older Shields neither report the token's lifetime nor support re-authentication.
-    let end = lifetimeMs > 0 ? Date.now() + lifetimeMs : Infinity;
-    while (!connection.over.aborted && end < Infinity) {
+    let end = Date.now() + lifetimeMs;
+    while (!connection.over.aborted) {
       const pause = Math.max(((end - Date.now()) * 2) / 3, RENEWAL_MS_MIN);
       await sleep(Math.min(pause, TIMER_MS_MAX), connection.over);
       try {

@@ -3,7 +3,7 @@ import type { Layout } from "./wire.js";
 interface Reading {
   /** The next event to deliver. */
   next: number;
-  /** Undefined until the first response; empty if the server does not report layouts. */
+  /** Undefined until the first response; empty if the partition's log has recorded none. */
   layouts: readonly Layout[] | undefined;
   /** The highest partition count whose mark delivery has passed. */
   passed: number;
@@ -82,7 +82,7 @@ export class Order {
   }
 }
 
-/** The partition count with which the record at `offset` was written; 0 if not reported. */
+/** The partition count with which the record at `offset` was written; 0 if it is not known. */
 function countAt({ layouts }: Reading, offset: number): number {
   return layouts?.findLast((layout) => layout.offset <= offset)?.partitionCount ?? 0;
 }

@@ -41,7 +41,7 @@ export class PartitionWriter {
   write(record: Uint8Array): Promise<Written> {
     return new Promise((written, failed) => {
       const key = new Uint8Array();
-      this.add({ serial: 0, record, key, format: 0, isWithdrawn: false, isInFlight: false, written, failed });
+      this.add({ serial: 0, record, key, isWithdrawn: false, isInFlight: false, written, failed });
     });
   }
 

@@ -23,8 +23,6 @@ export interface Entry {
   readonly payloadSize?: number | undefined;
   /** The bytes to partition by. */
   readonly key: Uint8Array;
-  /** The minimum cluster format that the event needs. */
-  readonly format: number;
   /** The caller aborted before it was sent. */
   isWithdrawn: boolean;
   /** It is in a batch, so it can no longer be withdrawn. */

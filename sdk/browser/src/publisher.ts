@@ -1,6 +1,6 @@
 import { clearType, tooLarge } from "./batch.js";
 import { Partitioner } from "./codes.js";
-import { BusError } from "./error.js";
+import type { BusError } from "./error.js";
 import { partitionOf } from "./hash.js";
 import { KAFKA_MESSAGE_SIZE_DEFAULT, LARGE_RECORD_PAYLOAD_SIZE_MAX, PAYLOAD_SIZE_MAX } from "./limits.js";
 import { Pipeline, type Entry } from "./pipeline.js";
@@ -27,8 +27,6 @@ export class Publisher {
   private partitionCount = 0;
   private partitioner: Partitioner = Partitioner.XXH3;
   private isEventsTopic = false;
-  /** The cluster format version; 0 if not reported. */
-  private format = 0;
   private pipelines = new Map<number, Pipeline>();
   /** Events that wait for the partition count. */
   private held: Entry[] = [];
@@ -89,11 +87,11 @@ export class Publisher {
     try {
       for (;;) {
         const description = await this.describe(this.topic);
-        const { partitions, growth, format, partitioner, messageSizeMax, class: topicClass } = description;
+        const { partitions, growth, partitioner, messageSizeMax, class: topicClass } = description;
         // All jobs keep to a queue's earlier partitions until its keys are spread.
         const count = growth?.keyPartitions ?? partitions.length;
         if (count > known) {
-          [this.partitionCount, this.format] = [count, format];
+          this.partitionCount = count;
           // The broker refuses keys if the topic has a partitioner that this version does not know.
           this.partitioner = partitioner === Partitioner.MURMUR2 ? partitioner : Partitioner.XXH3;
           this.isEventsTopic = topicClass === "events";
@@ -121,11 +119,6 @@ export class Publisher {
   }
 
   private route(entry: Entry): void {
-    if (entry.format > this.format) {
-      const problem = "the cluster does not support job options yet; run `arqon cluster finish-upgrade`";
-      entry.failed(new BusError("UPGRADE_UNFINISHED", problem));
-      return;
-    }
     const { payloadSize = 0 } = entry;
     if (payloadSize > this.payloadSizeMax) {
       entry.failed(tooLarge("payload", payloadSize, this.payloadSizeMax));

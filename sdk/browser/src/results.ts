@@ -1,6 +1,6 @@
 import { hex } from "./batch.js";
 import { JobState, PipelineState } from "./codes.js";
-import { BusError } from "./error.js";
+import { badData, BusError } from "./error.js";
 import { ResultReader, type Job, type Source } from "./result-reader.js";
 import type { BusEvent } from "./event.js";
 import { CLOCK_SKEW_MS_MAX } from "./limits.js";
@@ -73,10 +73,7 @@ export class Results {
     for (;;) {
       const { value } = await this.link.request({ $case: "describeJob", value: job }, "jobDescription", signal);
       const pipeline = value.pipelines?.pipelines.at(0);
-      if (!pipeline) {
-        const remedy = "upgrade all nodes and Shields to 0.5.0 or later, then run `arqon cluster finish-upgrade`";
-        throw new BusError("UPGRADE_UNFINISHED", `${handover}; to follow it, ${remedy}`);
-      }
+      if (!pipeline) throw badData("the response has no pipeline");
       if (pipeline.state === PipelineState.UNKNOWN && !pipeline.incomplete) {
         const code = pipeline.denied ? "AUTHORIZATION_DENIED" : "NO_RESULT";
         throw new BusError(code, `${handover}, and its final outcome is unknown: ${pipeline.reason}`);

@@ -2,6 +2,7 @@
 import { crc32 } from "../src/checksum.js";
 import { decodeFrame, encodeFrame, type Body } from "../src/frame.js";
 import { ErrorCode } from "../src/codes.js";
+import { FORMAT_MIN } from "../src/server-version.js";
 import type { Fetch, Layout, Produce } from "../src/wire.js";
 
 /** A batch that contains an event with this schema is rejected. */
@@ -96,6 +97,9 @@ export class Broker {
   faultRate = 0;
   /** The accepted tokens. If empty, all tokens are accepted. */
   readonly tokens = new Set<string>();
+  /** The handshake is that of a Shield that clients must refuse. */
+  isOutdated = false;
+  format = FORMAT_MIN;
   cuts = 0;
   messageSizeMax = 0;
   /** A policy is too slow for a batch with more events. */
@@ -134,7 +138,7 @@ export class Broker {
       case "describeTopic": {
         const partitions = this.partitions.map((_, partition) => ({ partition, recoveries: 0 }));
         const topicId = new Uint8Array(16);
-        const rest = { resultsTopic: "", topicId, identified: true, firstPartitionCount: 1, format: 5 };
+        const rest = { resultsTopic: "", topicId, identified: true, firstPartitionCount: 1, format: this.format };
         const { topic } = body.value;
         const named = { topic, class: topic.replace(/.*\./, ""), artifactsTopic: "t.artifacts" };
         const value = { ...named, partitions, partitioner: 0 as const, retentionBytes: 0, ...rest };
@@ -270,7 +274,7 @@ export class Socket {
       this.cut(4401, "the token is not ours");
       return;
     }
-    const rest = { version: 1, tenant: "acme", tokenMs: 3_600_000 };
+    const rest = { version: 1, tenant: "acme", tokenMs: 3_600_000, completesAndWatches: !this.broker.isOutdated };
     this.respond(requestId, { $case: "welcome", value: { frameSizeMax: 16 << 20, batchLimit: undefined, ...rest } });
   }
 

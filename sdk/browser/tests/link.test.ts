@@ -24,6 +24,29 @@ test("two rejected initial tokens close the client and fail all calls", async ()
   assert.equal(client.status.error?.closeCode, 4401);
 });
 
+const tooOld = { code: "UNSUPPORTED_VERSION", message: /0\.6\.0 or later, then run `arqon cluster finish-upgrade`/ };
+
+test("an outdated Shield closes the client without a second attempt", async () => {
+  const broker = new Broker(randomFrom(1), 1);
+  broker.isOutdated = true;
+  let asked = 0;
+  const client = connect(options(broker, () => `token-${++asked}`));
+  await assert.rejects(client.publish("t.events", "x"), tooOld);
+  assert.equal(asked, 1);
+  assert.equal(client.status.state, "closed");
+});
+
+test("a cluster below the minimum format is refused until its upgrade is finished", async () => {
+  const broker = new Broker(randomFrom(1), 1);
+  broker.format -= 1;
+  const client = connect(options(broker, () => "a.b.c"));
+  await assert.rejects(client.publish("t.events", "x"), tooOld);
+  await assert.rejects(client.subscribe({ topic: "t.events" }).next(), tooOld);
+  broker.format += 1;
+  assert.equal((await client.publish("t.events", "x")).offset, 0);
+  await client.close();
+});
+
 test("a revoked token is replaced, and pending events are written", async () => {
   const broker = new Broker(randomFrom(2), 1);
   broker.tokens.add("one");
