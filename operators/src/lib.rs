@@ -52,11 +52,3 @@ pub use subprocess::Subprocess;
 #[cfg(unix)]
 #[doc(hidden)]
 pub use subprocess::{process_group, reaper};
-
-/// The former name of [`AttemptError`].
-#[deprecated(note = "renamed to `AttemptError`")]
-pub type Setback = AttemptError;
-
-/// The former name of [`ReplayMode`].
-#[deprecated(note = "renamed to `ReplayMode`")]
-pub type TakesReplays = ReplayMode;

@@ -78,8 +78,8 @@ impl Client {
     /// Connects to the first server that can be reached; each is tried once.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for wrong options, the server's refusal (a wrong token), or
-    /// [`Error::Unreachable`] naming the servers tried and why each one failed.
+    /// [`Error::Invalid`] for wrong options, the server's refusal (a wrong token), `UNSUPPORTED_VERSION` if the server
+    /// is too old, or [`Error::Unreachable`] naming the servers tried and why each one failed.
     pub async fn connect(options: Options) -> Result<Self, Error> {
         let token = Credentials::token(options.token.clone());
         Self::connect_with(options, token).await
@@ -214,7 +214,6 @@ impl Client {
 
     /// Like [`Client::replay_worker`], for a worker that handles only these `schemas`, whatever its operator has
     /// registered. It gets a job of another schema only if no worker declares that one, and the topic has no JSON Schemas.
-    /// Brokers before 0.5.0 ignore the list.
     ///
     /// # Errors
     /// Same as [`Client::worker`].
@@ -256,15 +255,11 @@ impl Client {
     /// # Errors
     /// `AUTHORIZATION_DENIED` naming the missing permission, or as [`Client::describe_topic`].
     pub async fn check_worker(&self, topic: &str, group: &str) -> Result<(), Error> {
-        let results_topic = self.describe_topic(topic).await?.results_topic;
-        let checked = match self.router().send_permission_check(&wire::Work::permission_check(topic, group)).await {
-            // Older servers do not know the check. Under their rule it is enough to see the results topic.
-            Err(error) if !error.is_denied() && !results_topic.is_empty() => {
-                self.describe_topic(&results_topic).await.map(drop)
-            }
-            checked => checked.map(drop),
-        };
-        checked.or_else(|error| if error.is_denied() { Err(error) } else { Ok(()) })
+        self.describe_topic(topic).await?;
+        match self.router().send_permission_check(&wire::Work::permission_check(topic, group)).await {
+            Err(error) if error.is_denied() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a handle to inspect, await or cancel a published job.

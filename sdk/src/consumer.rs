@@ -123,8 +123,7 @@ impl Consumer {
         let deadline = Instant::now() + router.options.connect_timeout;
         loop {
             let description = router.describe_fresh(topic).await?;
-            let has_ids = !position.topic_id().is_empty() && !description.topic_id.is_empty();
-            let is_same = !has_ids || description.topic_id == position.topic_id();
+            let is_same = position.topic_id().is_empty() || description.topic_id == position.topic_id();
             // Partitions are never removed.
             if is_same && description.partitions.len() >= position.partition_count() {
                 return Self::start(&router, &description, position.clone(), &options, false).await;

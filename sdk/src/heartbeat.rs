@@ -143,7 +143,6 @@ impl Heartbeat {
     async fn run(self: Arc<Self>) {
         let mut ticks = interval_at(Instant::now() + self.interval, self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut has_rosters = true;
         for count in 1u64.. {
             // Use the wall clock, because the monotonic clock stops while the machine is suspended.
             let silent_since = SystemTime::now();
@@ -151,11 +150,9 @@ impl Heartbeat {
             let was_suspended = silent_since.elapsed().is_ok_and(|time| time > SILENCE_MAX);
             let (registered, failed) = self.members();
             if was_suspended || count % REGISTRATION_EVERY == 0 {
-                // The cluster may have been upgraded.
-                has_rosters = true;
                 self.replace_roster(&registered).await;
             } else {
-                match self.renew(&registered, &mut has_rosters).await {
+                match self.renew(&registered).await {
                     // The lane reports the refusal of a retried batch as an unknown outcome.
                     Err(error) if !error.is_transient() || error.code() == Some(ErrorCode::UnknownOutcome) => {
                         self.replace_roster(&registered).await
@@ -167,16 +164,10 @@ impl Heartbeat {
         }
     }
 
-    /// Sends one heartbeat for `members`. A cluster without rosters gets a record for each of them.
-    async fn renew(&self, members: &[Arc<Member>], has_rosters: &mut bool) -> Result<(), Error> {
-        if *has_rosters && members.len() > 1 {
-            let written = self.send(members, Message::Roster).await;
-            match written.as_ref().err().and_then(Error::code) {
-                Some(ErrorCode::ValidationError | ErrorCode::UpgradeUnfinished) => *has_rosters = false,
-                _ => return written,
-            }
-        }
-        self.send(members, Message::Heartbeat).await
+    /// Sends one heartbeat for `members`.
+    async fn renew(&self, members: &[Arc<Member>]) -> Result<(), Error> {
+        let message = if members.len() > 1 { Message::Roster } else { Message::Heartbeat };
+        self.send(members, message).await
     }
 
     async fn replace_roster(&self, members: &[Arc<Member>]) {

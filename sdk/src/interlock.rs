@@ -66,11 +66,8 @@ impl Latch {
 }
 
 impl State {
-    /// Applies the response of a server that last reported the stop `known`.
-    fn update(&mut self, known: u64, mut status: wire::StopStatus) {
-        if !status.checks_latches && status.stop.as_ref().is_none_or(|stop| stop.id != known) {
-            status.lifted.push(known);
-        }
+    /// Applies a server's response.
+    fn update(&mut self, status: wire::StopStatus) {
         for id in status.lifted {
             self.lifted.extend(self.latched.remove(&id).map(|_| id));
         }
@@ -161,8 +158,8 @@ impl Interlock {
             };
             match polled {
                 Ok(status) => {
-                    let known = std::mem::replace(&mut request.known, status.stop.as_ref().map_or(0, |stop| stop.id));
-                    self.state.send_modify(|state| state.update(known, status));
+                    request.known = status.stop.as_ref().map_or(0, |stop| stop.id);
+                    self.state.send_modify(|state| state.update(status));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot watch for an emergency stop; retrying");
@@ -228,16 +225,16 @@ mod tests {
 
     #[test]
     fn a_stop_holds_until_a_server_reports_it_lifted() {
-        let none = wire::StopStatus { checks_latches: true, ..Default::default() };
+        let none = wire::StopStatus::default();
         let stop = Some(wire::OperatorStop { id: 7, now: true, ..Default::default() });
         let stopped = wire::StopStatus { stop, ..none.clone() };
         let mut state = State::default();
         state.rigs.insert("lamp.jobs".into(), RigState::default());
-        state.update(0, stopped.clone());
-        state.update(7, none.clone());
+        state.update(stopped.clone());
+        state.update(none.clone());
         assert_eq!(state.latched.len(), 1, "a server that has lost the stop does not lift it");
-        state.update(0, wire::StopStatus { lifted: vec![7], ..none });
-        state.update(7, stopped);
+        state.update(wire::StopStatus { lifted: vec![7], ..none });
+        state.update(stopped);
         assert_eq!(
             (state.latched.len(), state.stop_count("lamp.jobs")),
             (0, 1),
@@ -253,7 +250,7 @@ mod tests {
         let (pump, _) = open("pump.jobs").begin();
         let stop =
             Some(wire::OperatorStop { operator_type: "lamp.jobs".into(), id: 7, now: true, ..Default::default() });
-        state.send_modify(|state| state.update(0, wire::StopStatus { stop, only_queues: true, ..Default::default() }));
+        state.send_modify(|state| state.update(wire::StopStatus { stop, only_queues: true, ..Default::default() }));
         assert!(lamp.0.has_stopped_since(0) && !pump.0.has_stopped_since(0) && !pump.is_stopped());
         assert!(!state.borrow().request(7).0);
         drop(lamp);
@@ -272,7 +269,7 @@ mod tests {
         interlock.state.send_modify(|state| _ = state.latched.insert(7, Latch::default()));
         let follow = interlock.clone().follow(wire::WatchStop { known: 7, ..Default::default() }, |_| async {
             pause(20).await;
-            Ok(wire::StopStatus { lifted: vec![7], checks_latches: true, ..Default::default() })
+            Ok(wire::StopStatus { lifted: vec![7], ..Default::default() })
         });
         let jobs = async {
             for _ in 0..100 {

@@ -2,7 +2,6 @@
 
 pub(crate) mod cancellation;
 pub(crate) mod dead_letters;
-pub(crate) mod format;
 pub(crate) mod handle;
 mod handover;
 pub(crate) mod joined;
@@ -12,6 +11,7 @@ pub(crate) mod options;
 mod outcome;
 pub(crate) mod parent;
 pub(crate) mod pipeline;
+pub(crate) mod queue;
 pub(crate) mod replayed_members;
 pub(crate) mod results;
 pub(crate) mod version_pin;

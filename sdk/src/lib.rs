@@ -119,8 +119,7 @@ pub use transport::fetch::Fetched;
 #[doc(hidden)]
 pub use worker::admission::Admission;
 #[doc(hidden)]
-#[expect(deprecated, reason = "the old name stays available")]
-pub use worker::slots::{Places, Slots};
+pub use worker::slots::Slots;
 #[doc(hidden)]
 pub use worker::turns::Turns;
 pub use worker::{

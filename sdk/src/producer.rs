@@ -32,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Compression, Feature, RecordLimit, RecordParts, TopicClass, limits::PAYLOAD_SIZE_MAX, wire};
+use arqon_proto::{Compression, RecordLimit, RecordParts, TopicClass, limits::PAYLOAD_SIZE_MAX, wire};
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -50,7 +50,7 @@ use crate::{
     error::Error,
     event::NewEvent,
     job_scope::JobScope,
-    jobs::{format::check_format, handle::JobHandle, parent::Parent, results::Results, version_pin::VersionPin},
+    jobs::{handle::JobHandle, parent::Parent, results::Results, version_pin::VersionPin},
     limits,
     transport::router::Router,
 };
@@ -189,8 +189,7 @@ struct Inner {
     router: Arc<Router>,
     results: Arc<Results>,
     layouts: Arc<Layouts>,
-    /// The cluster format version at the last lookup; `None` if this is not a jobs topic.
-    jobs_format: Option<AtomicU32>,
+    is_jobs_topic: bool,
     is_compacted: bool,
     is_events_topic: bool,
 }
@@ -236,15 +235,14 @@ impl Producer {
         if has_keys {
             tokio::spawn(layouts.clone().watch_partitions());
         }
-        let holds_jobs = description.class == TopicClass::Jobs.name();
-        if holds_jobs {
+        let is_jobs_topic = description.class == TopicClass::Jobs.name();
+        if is_jobs_topic {
             // No write is rejected when a queue grows, and short-lived producers end before their own refresh.
             router.refresh_if_due(topic);
         }
-        let jobs_format = holds_jobs.then(|| AtomicU32::new(description.format));
         let is_compacted = description.compaction.is_some();
         let is_events_topic = description.class == TopicClass::Events.name();
-        let inner = Inner { router, results, layouts, jobs_format, is_compacted, is_events_topic };
+        let inner = Inner { router, results, layouts, is_jobs_topic, is_compacted, is_events_topic };
         Ok(Self { inner: Arc::new(inner), store: None })
     }
 
@@ -259,7 +257,7 @@ impl Producer {
     /// Whether the topic is a job queue. On other topics, job options are ordinary headers with no effect.
     #[must_use]
     pub fn takes_jobs(&self) -> bool {
-        self.inner.jobs_format.is_some()
+        self.inner.is_jobs_topic
     }
 
     /// The id under which this producer's events are de-duplicated.
@@ -276,8 +274,7 @@ impl Producer {
     /// [`Producer::flush`] or [`Producer::close`] before exiting.
     ///
     /// # Errors
-    /// [`SendError`], containing the event, if it exceeds a limit or the producer is closed. A job with options such as
-    /// [`NewEvent::delay`] is rejected with `UPGRADE_UNFINISHED` while a server might still ignore them.
+    /// [`SendError`], containing the event, if it exceeds a limit or the producer is closed.
     pub async fn send(&self, mut event: NewEvent) -> Result<Delivery, SendError> {
         self.send_in_place(&mut event).await.map_err(|error| SendError { error, event: Box::new(event) })
     }
@@ -298,25 +295,6 @@ impl Producer {
             true => Box::pin(async { self.queue(&self.with_payload_stored(event.clone()).await?).await }).await,
             false => self.queue(event).await,
         }
-    }
-
-    /// # Errors
-    /// The job's options are invalid, or the cluster might not support them yet.
-    async fn check_job_options(&self, event: &NewEvent) -> Result<(), Error> {
-        let Some(known) = &self.inner.jobs_format else { return Ok(()) };
-        event.check_job_options()?;
-        let needed = event.job_options_format();
-        if known.load(Ordering::Relaxed) >= needed {
-            return Ok(());
-        }
-        let format = Box::pin(self.inner.layouts.format()).await?;
-        known.store(format, Ordering::Relaxed);
-        let options = if needed == Feature::JobOptions.format() {
-            "delay, expiry, priority, id, order"
-        } else {
-            "needs, fairness key, join"
-        };
-        check_format(&format!("job options ({options}) need"), needed, format)
     }
 
     /// Moves a job's payload to an artifact if it exceeds the limit.
@@ -352,8 +330,8 @@ impl Producer {
             let reason = format!("is missing; {} is compacted, so every event needs one", self.shared().topic);
             return Err(Error::invalid("key", reason));
         }
-        if event.has_job_options() {
-            self.check_job_options(event).await?;
+        if self.takes_jobs() && event.has_job_options() {
+            event.check_job_options()?;
         }
         let mut limit = RecordLimit::of(self.shared().message_size_max.load(Ordering::Relaxed));
         if event.payload.len() > limit.payload_size() && self.inner.is_events_topic {

@@ -16,10 +16,7 @@ use std::{
 };
 
 use antidote::Mutex;
-use arqon_proto::{
-    Feature,
-    wire::{self, SilenceStep, frame::Body},
-};
+use arqon_proto::wire::{self, SilenceStep, frame::Body};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all},
@@ -182,18 +179,12 @@ impl Silencer {
     async fn hold(&self) -> Infallible {
         loop {
             sleep(self.lease() / 6).await;
-            if self.keeps_pulses().await.unwrap_or(false) {
-                let _is_repeated = self.send(SilenceStep::Hold, u64::MAX, String::new()).await;
-            }
+            let _is_repeated = self.send(SilenceStep::Hold, u64::MAX, String::new()).await;
         }
     }
 
     fn lease(&self) -> Duration {
         Duration::from_millis(self.request.lease_ms.into())
-    }
-
-    async fn keeps_pulses(&self) -> Result<bool, Error> {
-        Ok(self.router.describe(&self.request.topic).await?.format >= Feature::OpenPulses.format())
     }
 
     async fn send(&self, step: SilenceStep, claim: u64, error: String) -> Result<wire::RigState, Error> {
@@ -247,9 +238,8 @@ impl Silencer {
 
     /// Makes one attempt, and returns whether the log has no open pulse of this gateway afterwards.
     async fn close_pulses(&self, state: &State) -> Result<bool, Error> {
-        if !self.keeps_pulses().await? {
-            return Ok(false);
-        }
+        // In an outage this fails at once, so the retries of the requests below do not delay a forced hook.
+        self.router.describe(&self.request.topic).await?;
         if let Some(own) = &state.open {
             self.report(own).await?;
         }

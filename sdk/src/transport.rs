@@ -18,6 +18,7 @@ mod link;
 mod no_websocket;
 pub(crate) mod retry;
 pub(crate) mod router;
+mod server_version;
 pub(crate) mod socket;
 mod staggered;
 mod tls;

@@ -35,7 +35,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Feature, check_label, limits::WORKER_LABEL_COUNT_MAX, wire};
+use arqon_proto::{check_label, limits::WORKER_LABEL_COUNT_MAX, wire};
 use futures_util::future::join_all;
 use tokio::{
     runtime::Handle,
@@ -63,7 +63,7 @@ use self::{
     slots::Slots,
     turns::Turns,
 };
-use crate::{error::Error, jobs::format::check_format, session::Session};
+use crate::{error::Error, session::Session};
 
 /// Timeout for returning the remaining jobs on shutdown.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -97,8 +97,6 @@ pub struct Worker {
     withheld_since: Option<Instant>,
     /// Since when the first job of the next batch has been waiting for others.
     lingering_since: Option<Instant>,
-    /// The cluster's format when the worker was created.
-    format: u32,
     is_group_named: bool,
     slots: Slots,
     /// Set if it leases only on request.
@@ -124,9 +122,6 @@ impl Worker {
     ) -> Result<Self, Error> {
         options.check()?;
         let is_in_app = registration.is_some_and(|it| !it.app.is_empty());
-        if is_in_app {
-            check_format("an app with a name needs", Feature::Apps.format(), description.format)?;
-        }
         let router = session.router.clone();
         let queue = Arc::new(QueueName { topic: description.topic.clone(), group: options.group.clone() });
         let (settlements, settle_queue) = mpsc::unbounded_channel();
@@ -165,7 +160,6 @@ impl Worker {
             idle_limits: Default::default(),
             watched,
             reports: Arc::new(Destination { router: router.clone(), queue: queue.clone(), runtime: Handle::current() }),
-            stores_reports: false.into(),
             labels: Default::default(),
             schemas,
             replays,
@@ -201,7 +195,6 @@ impl Worker {
             isolation_timeout,
             withheld_since: None,
             lingering_since: None,
-            format: description.format,
             is_group_named,
             slots,
             turns,
@@ -215,7 +208,7 @@ impl Worker {
     /// Applies from the next lease request, which is sent within [`WorkerOptions::wait`].
     ///
     /// # Errors
-    /// [`Error::Invalid`] for an invalid label or more than 63; `UPGRADE_UNFINISHED` if the cluster is too old.
+    /// [`Error::Invalid`] for an invalid label or more than 63.
     pub fn set_labels(&mut self, labels: Vec<String>) -> Result<(), Error> {
         // The worker adds one label of its own.
         let count = labels.len();
@@ -224,10 +217,6 @@ impl Worker {
             return Err(Error::invalid("labels", format!("has {count} entries, the limit is {count_max}")));
         }
         labels.iter().try_for_each(|label| check_label(label)).map_err(|problem| Error::invalid("labels", problem))?;
-        if count > 0 && self.format < Feature::Routing.format() {
-            let message = "labels need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`";
-            return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));
-        }
         *self.shared.labels.lock() = labels;
         self.shared.watches_cancelled.send_replace(());
         Ok(())
@@ -419,13 +408,6 @@ impl Worker {
             }
         }
         Ok(true)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.3.0", note = "renamed to `slots`")]
-    #[must_use]
-    pub fn places(&self) -> &Slots {
-        &self.slots
     }
 
     /// Returns prefetched jobs that the application has not received, for immediate redelivery.

@@ -59,21 +59,6 @@ pub trait Operator: Send + Sync + 'static {
         &self,
         job: &Event,
         attempt: u32,
-        replay: &Replay,
-    ) -> impl Future<Output = Result<NewEvent, JobError>> + Send {
-        #[expect(deprecated, reason = "existing operators override the former name")]
-        self.run_again(job, attempt, replay)
-    }
-
-    /// The former name of [`Operator::run_replay`], which calls it by default.
-    ///
-    /// # Errors
-    /// As [`Operator::run`].
-    #[deprecated(note = "renamed to `run_replay`")]
-    fn run_again(
-        &self,
-        job: &Event,
-        attempt: u32,
         _replay: &Replay,
     ) -> impl Future<Output = Result<NewEvent, JobError>> + Send {
         self.run(job, attempt)
@@ -85,21 +70,6 @@ pub trait Operator: Send + Sync + 'static {
     /// # Errors
     /// As [`Operator::run`], or [`AttemptError::Postponed`].
     fn dispatch(
-        &self,
-        job: &Event,
-        attempt: u32,
-        replay: Option<&Replay>,
-    ) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send {
-        #[expect(deprecated, reason = "existing operators override the former name")]
-        self.attend(job, attempt, replay)
-    }
-
-    /// The former name of [`Operator::dispatch`], which calls it by default.
-    ///
-    /// # Errors
-    /// As [`Operator::dispatch`].
-    #[deprecated(note = "renamed to `dispatch`")]
-    fn attend(
         &self,
         job: &Event,
         attempt: u32,

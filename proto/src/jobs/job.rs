@@ -19,7 +19,7 @@
 //! Durations are in milliseconds, times in milliseconds since 1970. The leader converts the options to a [`JobStamp`].
 
 use crate::{
-    Feature, RecordRef,
+    RecordRef,
     jobs::labels::{LARGE_PAYLOAD_LABEL, canonical, check_label, labels_in},
     limits,
     wire::JobStamp,
@@ -97,8 +97,6 @@ pub struct JobOptionSpec {
     pub option: JobOption,
     /// The header that carries it.
     pub header: &'static str,
-    /// The cluster format that a job with it needs.
-    pub format: u32,
     /// Whether a schedule may set it, because it means the same for every firing.
     pub in_schedules: bool,
     /// Whether a retry has it too.
@@ -111,32 +109,30 @@ pub struct JobOptionSpec {
 /// The one list of job options. Clients in other languages are tested against its copy, `job-options.json`.
 #[rustfmt::skip]
 pub const JOB_OPTIONS: &[JobOptionSpec] = &[
-    //   option                   header                feature              schedules retries edges
-    spec(JobOption::Delay,        DELAY_HEADER,         Feature::JobOptions, false,    false,  Some("delay")),
-    spec(JobOption::Due,          DUE_HEADER,           Feature::JobOptions, false,    false,  Some("delay")),
-    spec(JobOption::Ttl,          TTL_HEADER,           Feature::JobOptions, true,     true,   Some("ttl")),
-    spec(JobOption::Expires,      EXPIRES_HEADER,       Feature::JobOptions, false,    false,  Some("ttl")),
-    spec(JobOption::Priority,     PRIORITY_HEADER,      Feature::JobOptions, true,     true,   Some("priority")),
-    spec(JobOption::Id,           JOB_ID_HEADER,        Feature::JobOptions, false,    false,  Some("job_id")),
-    spec(JobOption::InOrder,      IN_ORDER_HEADER,      Feature::JobOptions, false,    true,   Some("order")),
-    spec(JobOption::Needs,        NEEDS_HEADER,         Feature::Routing,    true,     true,   Some("needs")),
-    spec(JobOption::FairnessKey,  FAIRNESS_KEY_HEADER,  Feature::Routing,    true,     true,   Some("fairness_key")),
-    spec(JobOption::After,        AFTER_HEADER,         Feature::Joins,      false,    true,   None),
-    spec(JobOption::AfterTimeout, AFTER_TIMEOUT_HEADER, Feature::Joins,      false,    true,   None),
-    spec(JobOption::RetryOf,      RETRY_OF_HEADER,      Feature::JobOptions, false,    false,  None),
-    // A cluster without apps has nothing to pin a job to, so it may ignore the header.
-    spec(JobOption::AppVersion,   APP_VERSION_HEADER,   Feature::JobOptions, false,    true,   None),
+    //   option                   header                schedules retries edges
+    spec(JobOption::Delay,        DELAY_HEADER,         false,    false,  Some("delay")),
+    spec(JobOption::Due,          DUE_HEADER,           false,    false,  Some("delay")),
+    spec(JobOption::Ttl,          TTL_HEADER,           true,     true,   Some("ttl")),
+    spec(JobOption::Expires,      EXPIRES_HEADER,       false,    false,  Some("ttl")),
+    spec(JobOption::Priority,     PRIORITY_HEADER,      true,     true,   Some("priority")),
+    spec(JobOption::Id,           JOB_ID_HEADER,        false,    false,  Some("job_id")),
+    spec(JobOption::InOrder,      IN_ORDER_HEADER,      false,    true,   Some("order")),
+    spec(JobOption::Needs,        NEEDS_HEADER,         true,     true,   Some("needs")),
+    spec(JobOption::FairnessKey,  FAIRNESS_KEY_HEADER,  true,     true,   Some("fairness_key")),
+    spec(JobOption::After,        AFTER_HEADER,         false,    true,   None),
+    spec(JobOption::AfterTimeout, AFTER_TIMEOUT_HEADER, false,    true,   None),
+    spec(JobOption::RetryOf,      RETRY_OF_HEADER,      false,    false,  None),
+    spec(JobOption::AppVersion,   APP_VERSION_HEADER,   false,    true,   None),
 ];
 
 const fn spec(
     option: JobOption,
     header: &'static str,
-    feature: Feature,
     in_schedules: bool,
     in_retries: bool,
     edge_field: Option<&'static str>,
 ) -> JobOptionSpec {
-    JobOptionSpec { option, header, format: feature.format(), in_schedules, in_retries, edge_field }
+    JobOptionSpec { option, header, in_schedules, in_retries, edge_field }
 }
 
 impl JobOptionSpec {
@@ -447,11 +443,9 @@ mod tests {
 
     #[test]
     fn the_list_for_other_languages_is_current() {
-        let entry = |JobOptionSpec { header, format, in_schedules, edge_field, .. }: &JobOptionSpec| {
+        let entry = |JobOptionSpec { header, in_schedules, edge_field, .. }: &JobOptionSpec| {
             let direct = edge_field.is_some();
-            format!(
-                r#"  {{"header": "{header}", "format": {format}, "direct": {direct}, "in_schedules": {in_schedules}}}"#
-            )
+            format!(r#"  {{"header": "{header}", "direct": {direct}, "in_schedules": {in_schedules}}}"#)
         };
         let expected = format!("[\n{}\n]\n", JOB_OPTIONS.iter().map(entry).collect::<Vec<_>>().join(",\n"));
         assert!(include_str!("../../job-options.json") == expected, "job-options.json should be:\n{expected}");

@@ -54,9 +54,13 @@ impl Sink {
         let (frame, payload) = decode_frame::<wire::Frame>(frame).ok()?;
         let mut batches = Vec::new();
         let body = match frame.body? {
-            Body::Hello(_) => {
-                Body::Welcome(wire::Welcome { version: 1, tenant: "acme".to_owned(), ..Default::default() })
-            }
+            Body::Hello(_) => Body::Welcome(wire::Welcome {
+                version: 1,
+                tenant: "acme".to_owned(),
+                token_ms: 3_600_000,
+                completes_and_watches: true,
+                ..Default::default()
+            }),
             Body::Ping(_) => Body::Pong(wire::Pong {}),
             Body::DescribeTopic(describe) => Body::TopicDescription(self.description(describe.topic)),
             Body::Produce(_) => {
@@ -118,6 +122,7 @@ impl Sink {
         wire::TopicDescription {
             topic,
             partitions: (0..self.partitions).map(partition).collect(),
+            format: arqon_proto::FORMAT_NEWEST,
             ..Default::default()
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Once,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -33,7 +33,6 @@ pub struct Job {
     attempt: u32,
     replay: Option<(String, String, bool)>,
     results_topic: Arc<str>,
-    stores_reports: bool,
     pub held: ProcessLocal<Arc<Held>>,
 }
 
@@ -93,7 +92,6 @@ impl Job {
         job: arqon_sdk::Job,
         results_topic: Arc<str>,
         keeps_slot: bool,
-        stores_reports: bool,
         running: watch::Receiver<()>,
         worker: Option<Arc<worker::Shared>>,
     ) -> PyResult<Self> {
@@ -103,7 +101,6 @@ impl Job {
             attempt: job.attempt,
             results_topic: replay.as_ref().map_or(results_topic, |replay| replay.results_topic.as_str().into()),
             replay: replay.map(|replay| (replay.id, replay.results_topic, replay.effects)),
-            stores_reports,
             held: ProcessLocal::new(Arc::new(Held {
                 job: Mutex::new(Some(Arc::new(job))),
                 running: Mutex::new(Some(running)),
@@ -117,17 +114,8 @@ impl Job {
 
     /// Adds to the job's progress or log, unless it has been released.
     fn report(&self, add: impl FnOnce(&arqon_sdk::Job)) -> PyResult<()> {
-        static WARNING: Once = Once::new();
         if let Some(job) = &*self.held.get()?.job() {
             add(job);
-        }
-        if !self.stores_reports {
-            // Raising would fail jobs whose work is unaffected.
-            WARNING.call_once(|| {
-                tracing::error!(
-                    "progress and job logs need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`"
-                );
-            });
         }
         Ok(())
     }

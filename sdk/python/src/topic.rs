@@ -19,7 +19,6 @@ pub struct Topic {
     exclusive: bool,
     compression: String,
     partitioner: String,
-    format: u32,
     app_versions: Vec<String>,
     compact: bool,
     compaction_delay: Option<f64>,
@@ -115,7 +114,6 @@ impl From<TopicDescription> for Topic {
             attempts_max: description.attempts_max,
             exclusive: description.exclusive,
             compression: Compression::of_setting(description.compression).name().to_owned(),
-            format: description.format,
             app_versions: description
                 .app_versions
                 .iter()
@@ -129,11 +127,6 @@ impl From<TopicDescription> for Topic {
 
 #[pymethods]
 impl Topic {
-    #[getter]
-    fn _has_job_logs(&self) -> bool {
-        self.format >= arqon_proto::Feature::JobReports.format()
-    }
-
     #[getter]
     fn _app_versions(&self) -> Vec<String> {
         self.app_versions.clone()

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use arqon_proto::{Feature, wire::TopicDescription};
+use arqon_proto::wire::TopicDescription;
 use futures_util::{FutureExt, future::join_all};
 use pyo3::prelude::*;
 use tokio::{sync::watch, time::Instant};
@@ -33,8 +33,6 @@ pub struct Shared {
     results_topic: Arc<str>,
     /// Whether a settled job keeps its slot until the application releases it.
     keeps_slots: bool,
-    /// Whether the cluster stored progress and job logs when the worker was opened.
-    stores_reports: bool,
     /// Has one receiver for each job that Python holds.
     running: watch::Sender<()>,
     /// Whether the grace period of `close` is over. Setting it ends that period early.
@@ -104,7 +102,7 @@ impl Shared {
     fn hold(self: &Arc<Self>, py: Python<'_>, job: arqon_sdk::Job) -> PyResult<Job> {
         let running = self.running.subscribe();
         let worker = self.gateway.is_some().then(|| self.clone());
-        Job::new(py, job, self.results_topic.clone(), self.keeps_slots, self.stores_reports, running, worker)
+        Job::new(py, job, self.results_topic.clone(), self.keeps_slots, running, worker)
     }
 
     /// Stops leasing jobs.
@@ -143,14 +141,12 @@ impl Worker {
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
         let results_topic = queue.results_topic.as_str().into();
         let running = watch::Sender::new(());
-        let stores_reports = queue.format >= Feature::JobReports.format();
         let shared = Arc::new(Shared {
             taking,
             is_overdue: watch::Sender::new(false),
             requeue_holds: watch::Sender::new(0),
             results_topic,
             keeps_slots,
-            stores_reports,
             running,
             approval,
             admission,

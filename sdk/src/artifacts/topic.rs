@@ -1,6 +1,6 @@
 //! The topic that stores the artifacts of a queue: finds or creates it, and looks up artifacts by digest.
 
-use arqon_proto::{Batch, Feature, TopicClass, artifacts_topic_of, digest_text, partition_of, wire};
+use arqon_proto::{Batch, TopicClass, artifacts_topic_of, digest_text, partition_of, wire};
 use bytes::BytesMut;
 use wire::{ErrorCode, frame::Body};
 
@@ -48,10 +48,6 @@ impl ArtifactTopic {
         }
         if !jobs.artifacts_topic.is_empty() {
             return Ok(Self::new(session, session.router.describe_topic(&jobs.artifacts_topic).await?));
-        }
-        if jobs.format < Feature::Artifacts.format() {
-            let message = "artifacts need a finished cluster upgrade; run `arqon cluster finish-upgrade`";
-            return Err(Error::server(ErrorCode::UpgradeUnfinished, message));
         }
         // The first name may already be in use for an unrelated topic.
         for name in [artifacts_topic_of(jobs_topic), format!("{jobs_topic}.artifacts")] {

@@ -27,7 +27,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Invalid`] if it is not a jobs topic. `AUTHORIZATION_DENIED` without permission to publish to the
-    /// artifacts topic, or without `admin` if that topic does not exist yet. `UPGRADE_UNFINISHED`.
+    /// artifacts topic, or without `admin` if that topic does not exist yet.
     pub async fn artifact_writer(&self, jobs_topic: &str) -> Result<ArtifactWriter, Error> {
         ArtifactWriter::open(ArtifactTopic::open(&self.session, jobs_topic).await?).await
     }

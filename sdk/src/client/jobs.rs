@@ -28,7 +28,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] or `VALIDATION_ERROR` naming the field, `UPGRADE_UNFINISHED`, missing permission, or a timeout.
+    /// [`Error::Invalid`] or `VALIDATION_ERROR` naming the field, missing permission, or a timeout.
     pub async fn list_jobs(
         &self,
         topic: &str,

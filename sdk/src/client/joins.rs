@@ -5,8 +5,7 @@ mod versions;
 use std::{collections::VecDeque, fmt, time::Duration};
 
 use arqon_proto::{
-    AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER,
-    RETRY_OF_HEADER, limits,
+    AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, RETRY_OF_HEADER, limits,
 };
 
 use self::versions::Versions;
@@ -17,7 +16,7 @@ use crate::{
     event::{Event, NewEvent},
     job_scope::JobScope,
     jobs::{
-        format::require_feature, handle::JobHandle, joined::JoinedOutcomes, replayed_members, version_pin::VersionPin,
+        handle::JobHandle, joined::JoinedOutcomes, queue::describe_queue, replayed_members, version_pin::VersionPin,
     },
     large_payload,
     producer::{Producer, ProducerOptions, delivery::Delivery},
@@ -111,7 +110,7 @@ impl Client {
     /// Like [`Client::submit_join`], for jobs that become known one by one.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if a topic is not a jobs topic or the follow-up is invalid, `UPGRADE_UNFINISHED`, or as
+    /// [`Error::Invalid`] if a topic is not a jobs topic or the follow-up is invalid, or as
     /// [`Client::describe_topic`].
     pub async fn join_writer(&self, topic: &str, follow_up: FollowUp) -> Result<JoinWriter, Error> {
         let FollowUp { topic: follow_up_topic, mut job, id, timeout } = follow_up;
@@ -132,7 +131,7 @@ impl Client {
         };
         let may_resume = !member_versions.is_empty() && id.is_some() && header_of(&job, RETRY_OF_HEADER).is_none();
         for topic in [topic, &follow_up_topic] {
-            require_feature(self.router(), topic, Feature::Joins, "a join").await?;
+            describe_queue(self.router(), topic).await?;
         }
         let joined = JoinedJobs { topic: topic.to_owned(), topic_id, jobs: Vec::new() };
         let mut sample = NewEvent { payload: Default::default(), ..job.clone() };

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::{
-    Feature,
-    wire::{self, frame::Body},
-};
+use arqon_proto::wire::{self, frame::Body};
 
 use super::{Client, refusals::Retried};
 use crate::{
     error::{Error, invalid_name},
     event::Event,
-    jobs::{dead_letters::DeadLetters, format::require_feature},
+    jobs::{dead_letters::DeadLetters, queue::describe_queue},
     transport::router::Target,
 };
 
@@ -19,14 +16,10 @@ impl Client {
     /// Returns the limits and other settings of a queue.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if it is not a jobs topic, `UPGRADE_UNFINISHED`, or as [`Client::describe_topic`].
+    /// [`Error::Invalid`] if it is not a jobs topic, or as [`Client::describe_topic`].
     pub async fn queue_settings(&self, topic: &str) -> Result<wire::QueueSettings, Error> {
-        Ok(require_feature(self.router(), topic, Feature::QueueSettings, "a queue setting")
-            .await?
-            .queue
-            .as_deref()
-            .copied()
-            .unwrap_or_default())
+        let described = describe_queue(self.router(), topic).await?;
+        Ok(described.queue.as_deref().copied().unwrap_or_default())
     }
 
     /// Changes the settings that are present in `change`, and returns all settings. A concurrency of 0, or a rate with a
@@ -48,22 +41,11 @@ impl Client {
         topic: &str,
         change: wire::QueueSettingsChange,
     ) -> Result<wire::QueueSettings, Error> {
-        require_feature(self.router(), topic, Feature::QueueSettings, "a queue setting").await?;
-        if change.require_idempotence == Some(true) {
-            require_feature(self.router(), topic, Feature::RequireIdempotence, "require_idempotence").await?;
-        }
-        if change.job_ids.is_some() {
-            require_feature(self.router(), topic, Feature::JobIdCounts, "job_ids").await?;
-        }
+        describe_queue(self.router(), topic).await?;
         let request = wire::ConfigureQueue { topic: topic.into(), change: Some(change) };
         let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
             return Err(Error::unexpected(topic));
         };
-        if change.require_silence == Some(true) && described.format < Feature::OpenPulses.format() {
-            let message =
-                "require_silence needs a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`";
-            return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));
-        }
         // The first upload would create the artifacts topic, but submitters and workers rarely may.
         #[cfg(feature = "artifacts")]
         if change.large_payloads == Some(true)

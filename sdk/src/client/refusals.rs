@@ -22,9 +22,6 @@ pub struct Retried {
     pub refusals: Vec<Error>,
     /// Follow-ups of joins that were not retried, because they may depend on a refused or separate job.
     pub left_out_count: u64,
-    /// A node of an older version has refused a request without saying how much of it succeeded, so the counts are lower
-    /// bounds.
-    pub is_incomplete: bool,
 }
 
 impl Retried {
@@ -48,9 +45,9 @@ impl Retried {
         &mut self,
         outcome: Result<wire::HandleDeadLettersResponse, Error>,
     ) -> Result<(), Error> {
-        let Ok(handled) = outcome else {
-            self.is_incomplete = true;
-            return self.add(outcome.map(|_| 0));
+        let handled = match outcome {
+            Ok(handled) => handled,
+            Err(error) => return self.add(Err(error)),
         };
         self.count += u64::from(handled.count);
         handled.refusals.into_iter().for_each(|refusal| self.refuse(refusal.into()));
@@ -80,8 +77,7 @@ impl Retried {
             return if left_out_count == 0 { Ok(count) } else { Err(error.into()) };
         };
         if let Error::Server { message, .. } = &mut first {
-            let bound = if self.is_incomplete { "at least " } else { "" };
-            *message = format!("{message} ({bound}{count} retried, {bound}{refused_count} refused{left_out})");
+            *message = format!("{message} ({count} retried, {refused_count} refused{left_out})");
         }
         Err(first)
     }

@@ -268,7 +268,7 @@ impl Client {
     }
 
     /// The newest retry of each run, among those that are not linked to it because they are in another partition or
-    /// come from an older client. The key is the retry's id, or for a sweep the id of the run.
+    /// were stored without a link. The key is the retry's id, or for a sweep the id of the run.
     async fn unlinked_retries(&self, topic: &str, filter: &JobFilter) -> Result<UnlinkedRetries, Error> {
         let request =
             JobFilter { since: filter.since, ..Default::default() }.request(topic, limits::JOB_LIST_COUNT_MAX)?;

@@ -34,7 +34,7 @@ impl Client {
     /// [`wire::RigState::open`]). `reason` goes into the audit log. Requires the `admin` permission on the topic.
     ///
     /// # Errors
-    /// As [`Client::budget`], or `UPGRADE_UNFINISHED`.
+    /// As [`Client::budget`].
     pub async fn acknowledge_pulses(&self, topic: &str, through: u64, reason: &str) -> Result<wire::RigState, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         let request = wire::AcknowledgePulses { topic: topic.to_owned(), through, reason: reason.to_owned() };
@@ -92,7 +92,7 @@ impl Client {
     /// server when connecting, use [`Client::lazy`].
     ///
     /// # Errors
-    /// `AUTHORIZATION_DENIED`, `UPGRADE_UNFINISHED`, or no server responds.
+    /// `AUTHORIZATION_DENIED`, `UNSUPPORTED_VERSION`, or no server responds.
     pub async fn stop_operator(&self, operator_type: &str, now: bool, reason: &str) -> Result<wire::StopStatus, Error> {
         arqon_proto::check_stop_name(operator_type).map_err(invalid_name)?;
         let operator_type = operator_type.to_owned();

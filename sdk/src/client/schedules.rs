@@ -1,15 +1,12 @@
 //! Schedules: jobs that the cluster submits at the times of a cron expression.
 
-use arqon_proto::{
-    Feature,
-    wire::{self, ScheduleStatus, change_schedule::Change, frame::Body},
-};
+use arqon_proto::wire::{self, ScheduleStatus, change_schedule::Change, frame::Body};
 
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
     event::NewEvent,
-    jobs::format::require_feature,
+    jobs::queue::describe_queue,
 };
 
 /// A schedule for [`Client::set_schedule`].
@@ -44,14 +41,13 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] or `VALIDATION_ERROR` naming the field, `UPGRADE_UNFINISHED`, `AUTHORIZATION_DENIED`, or a
-    /// timeout.
+    /// [`Error::Invalid`] or `VALIDATION_ERROR` naming the field, `AUTHORIZATION_DENIED`, or a timeout.
     pub async fn set_schedule(&self, name: &str, schedule: Schedule) -> Result<ScheduleStatus, Error> {
         let Schedule { topic, cron, zone, overlap, catch_up, job } = schedule;
         if !job.key.is_empty() {
             return Err(Error::invalid("key", "cannot be set for the jobs of a schedule"));
         }
-        require_feature(self.router(), &topic, Feature::Schedules, "a schedule").await?;
+        describe_queue(self.router(), &topic).await?;
         let warning = arqon_proto::cron_step_warning(&cron);
         let schedule = wire::Schedule {
             topic,

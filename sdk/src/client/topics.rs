@@ -31,8 +31,7 @@ impl Client {
     /// Like [`Client::create_topic`], with the settings that only a jobs topic has.
     ///
     /// # Errors
-    /// As [`Client::create_topic`]; `ALREADY_EXISTS` if an exclusive queue is wanted and the existing one is not;
-    /// `UPGRADE_UNFINISHED` if the cluster has no exclusive queues yet.
+    /// As [`Client::create_topic`]; `ALREADY_EXISTS` if an exclusive queue is wanted and the existing one is not.
     pub async fn create_queue(
         &self,
         topic: &str,
@@ -55,8 +54,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As [`Client::create_topic`]; `ALREADY_EXISTS` if the topic exists and is not compacted; `UPGRADE_UNFINISHED` if
-    /// the cluster has no compacted topics yet.
+    /// As [`Client::create_topic`]; `ALREADY_EXISTS` if the topic exists and is not compacted.
     pub async fn create_compacted_topic(
         &self,
         topic: &str,
@@ -86,7 +84,6 @@ impl Client {
             None => self.router().request(&Target::Any, &create, &[], 0, &what).await?.0,
         };
         match response {
-            // A node of an earlier version ignores the setting.
             Body::TopicDescription(created) if exclusive && !created.exclusive => {
                 let message = format!("{topic} exists and is not exclusive; delete it, or use another name");
                 Err(Error::server(wire::ErrorCode::AlreadyExists, message))

@@ -326,7 +326,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// These errors are fatal, and later calls repeat them: those of [`Consumer::next`], for example if events were
-    /// deleted before the group read them, and `UPGRADE_UNFINISHED` if the cluster does not support groups yet.
+    /// deleted before the group read them.
     ///
     /// An event whose large payload cannot be loaded is not committed. Later calls try again, unless you
     /// [`seek`](Self::seek) past it.

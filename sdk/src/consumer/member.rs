@@ -22,7 +22,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
-use wire::{ErrorCode, frame::Body};
+use wire::frame::Body;
 
 use crate::{
     error::{Error, timed_out},
@@ -311,21 +311,11 @@ impl Member {
                 match router.request(&Target::Any, &Body::ConsumerSync(Box::new(sync)), &[], wait_ms, &what).await {
                     Ok((Body::ConsumerAssignment(assignment), _)) => Ok(assignment),
                     Ok(_) => Err(Error::unexpected(&what)),
-                    Err(error) => Err(explain_unsupported(error)),
+                    Err(error) => Err(error),
                 };
             (join_count, answer)
         }
         .boxed()
-    }
-}
-
-/// Rewords the error from a server that does not support the request.
-fn explain_unsupported(error: Error) -> Error {
-    match &error {
-        Error::Server { code: ErrorCode::ValidationError, field, .. } if field == "body" => {
-            Error::server(ErrorCode::UpgradeUnfinished, "the server does not support consumer groups; upgrade it")
-        }
-        _ => error,
     }
 }
 

@@ -22,7 +22,7 @@ pub(crate) struct ReadOrder {
     partitions: BTreeMap<u32, PartitionState>,
     /// Whether partitions that are added will be read too.
     grows: bool,
-    /// The topic's initial partition count; no key has moved among those partitions. 0 if not reported.
+    /// The topic's initial partition count; no key has moved among those partitions. 0 if it was not stored.
     first_count: u32,
 }
 
@@ -32,7 +32,7 @@ struct PartitionState {
     next: Cursor,
     /// Whether the partition's reader has finished.
     has_ended: bool,
-    /// `None` until the first response; empty if the server does not report layouts.
+    /// `None` until the first response; empty if the partition's log has recorded none.
     layouts: Option<Vec<Layout>>,
     /// The highest partition count whose mark delivery has passed.
     passed: u32,
@@ -48,7 +48,7 @@ pub(crate) enum Blocker {
 }
 
 impl PartitionState {
-    /// The partition count with which the record at `offset` was written; `None` if not reported.
+    /// The partition count with which the record at `offset` was written; `None` if it is not known.
     fn count_at(&self, offset: u64) -> Option<u32> {
         let layouts = self.layouts.iter().flatten();
         layouts.take_while(|layout| layout.offset <= offset).last().map(|layout| layout.partition_count)

@@ -40,7 +40,6 @@ pub(crate) struct Cursor {
 }
 
 impl Position {
-    /// `topic_id` is empty if the servers do not report one.
     pub(crate) fn new(topic: Arc<str>, topic_id: Bytes) -> Self {
         Self { topic, topic_id, cursors: Vec::new() }
     }
@@ -65,7 +64,7 @@ impl Position {
         self.cursors.get(partition as usize).copied().flatten()
     }
 
-    /// Adopts the topic's identity if the position was taken from an older server that did not report it.
+    /// Adopts the topic's identity if the position was saved without one.
     pub(crate) fn identify(&mut self, topic: &wire::TopicDescription) {
         if !self.topic_id.is_empty() {
             return;

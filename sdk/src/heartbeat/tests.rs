@@ -130,15 +130,3 @@ async fn an_unknown_roster_is_replaced_in_the_same_interval() {
     assert_ne!(process.first_record().headers, before);
     assert!(process.failed().is_empty());
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_cluster_without_rosters_gets_one_entry_per_interval_until_it_is_upgraded() {
-    let process = Process::start().await;
-    process.refuse(|record| (record.schema == ROSTER_SCHEMA).then_some(ErrorCode::ValidationError));
-    assert_eq!(process.entries(12).await, [200; 12]);
-    process.refuse(|record| (record.schema == ROSTER_SCHEMA).then_some(ErrorCode::UpgradeUnfinished));
-    assert_eq!(process.entries(12).await, [200; 12]);
-    process.refuse(|_| None);
-    assert_eq!(process.entries(1).await, [1]);
-    assert!(process.failed().is_empty());
-}

@@ -22,8 +22,8 @@ const ROUND_COUNT_MIN: u32 = 4;
 const GROWTH_TIME_MAX: Duration = Duration::from_secs(60);
 
 const NOT_STOPPED: &str = "the pipeline has not stopped; pause this queue, and cancel again";
-const UNMARKED: &str = "it was cancelled, but whether it had submitted another step is unknown, because its worker \
-                        may not mark steps, as before 0.5.0; check with `arqon trace`";
+const UNMARKED: &str = "it was cancelled, but whether it had submitted another step is unknown, because its steps \
+                        may have been stored without marks; check with `arqon trace`";
 
 /// What [`JobHandle::cancel_pipeline`] has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,13 +9,13 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Feature, LARGE_PAYLOAD_HEADER, wire};
+use arqon_proto::{LARGE_PAYLOAD_HEADER, wire};
 use tokio::{sync::OnceCell, task::unconstrained, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
 use super::{
-    format::require_feature,
     log::JobLog,
+    queue::describe_queue,
     results::{Results, ResultsPartition, Wait, recoveries},
     waiters::{is_result_of, job_of},
 };
@@ -129,13 +129,6 @@ impl JobHandle {
         (&self.topic, self.partition, self.offset)
     }
 
-    /// The former name of [`JobHandle::location`].
-    #[deprecated(note = "use `location`")]
-    #[must_use]
-    pub fn place(&self) -> (&str, u32, u64) {
-        self.location()
-    }
-
     /// Returns the job's status: what it needs, why it is waiting, which worker has it, its latest progress, and why
     /// attempts failed.
     ///
@@ -150,7 +143,7 @@ impl JobHandle {
         self.request_job(Body::DescribeJob(request), "describe").await
     }
 
-    /// The latest runs of up to 1,000 jobs of this job's partition, by job. An older cluster reports none.
+    /// The latest runs of up to 1,000 jobs of this job's partition, by job.
     pub(super) async fn latest_runs(&self, jobs: &BTreeSet<u64>) -> Result<BTreeMap<u64, u64>, Error> {
         let topic = self.topic.to_string();
         let partition = self.partition;
@@ -172,9 +165,9 @@ impl JobHandle {
     /// Reads the log output and progress reports of the job's attempts. With `follow`, waits for more until the job ends.
     ///
     /// # Errors
-    /// Same as [`JobHandle::describe`], and `UPGRADE_UNFINISHED`.
+    /// Same as [`JobHandle::describe`].
     pub async fn log(&self, follow: bool) -> Result<JobLog, Error> {
-        require_feature(&self.router, &self.topic, Feature::JobReports, "reading a job's log").await?;
+        describe_queue(&self.router, &self.topic).await?;
         let offset = self.describe().await?.offset;
         Ok(JobLog::new(self.router.clone(), self.topic.to_string(), self.partition, offset, follow))
     }
@@ -184,7 +177,7 @@ impl JobHandle {
     /// already finished.
     ///
     /// # Errors
-    /// Same as [`JobHandle::describe`], and `UPGRADE_UNFINISHED` if not all nodes support cancellation yet.
+    /// Same as [`JobHandle::describe`].
     pub async fn cancel(&self, reason: impl Into<String>) -> Result<bool, Error> {
         JobScope::require_effects("cancel a job")?;
         let (topic_id, recoveries) = self.topic_identity().await?;

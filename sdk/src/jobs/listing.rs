@@ -6,12 +6,12 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use arqon_proto::{Feature, Outcome, limits, wire};
+use arqon_proto::{Outcome, limits, wire};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
 use wire::{JobState, JobSummary, PipelineState, frame::Body};
 
-use super::{format::require_feature, pipeline::needs_upgrade};
+use super::queue::describe_queue;
 use crate::{error::Error, transport::router::Router};
 
 /// The states of a job that has not ended.
@@ -193,9 +193,7 @@ impl JobPage {
 
 /// One page of one partition.
 pub(crate) async fn partition_page(router: &Arc<Router>, request: wire::ListJobs) -> Result<wire::JobList, Error> {
-    let follows = request.pipelines;
     match router.dispatch(Body::ListJobs(request.into()), &[]).await? {
-        (Body::JobList(page), _) if follows && !page.followed => Err(needs_upgrade()),
         (Body::JobList(page), _) => Ok(page),
         _ => Err(Error::unexpected("the leader of a jobs partition")),
     }
@@ -208,8 +206,7 @@ pub(crate) async fn list(
     cursor: Option<&str>,
 ) -> Result<(JobPage, u64), Error> {
     let by_result = !request.outcomes.is_empty();
-    let partition_count =
-        require_feature(router, &request.topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32;
+    let partition_count = describe_queue(router, &request.topic).await?.partitions.len() as u32;
     let positions = match cursor {
         None => (0..partition_count).map(|partition| (partition, None, 0)).collect(),
         Some(cursor) => parse_cursor(cursor, by_result, partition_count)
@@ -232,9 +229,7 @@ pub(crate) async fn for_each(
 ) -> Result<(Option<String>, u64), Error> {
     let mut unknown_count = 0;
     let mut filter_error = None;
-    for partition in
-        0..require_feature(router, &request.topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32
-    {
+    for partition in 0..describe_queue(router, &request.topic).await?.partitions.len() as u32 {
         let mut cursor = Some(u64::MAX);
         let mut end = 0;
         while cursor.is_some() {
@@ -253,8 +248,7 @@ pub(crate) async fn for_each(
 /// The newest job with this id in the first partition that finds one.
 pub(crate) async fn find(router: &Arc<Router>, topic: &str, job_id: &str) -> Result<Option<JobSummary>, Error> {
     let request = JobFilter { job_id: Some(job_id.to_owned()), ..Default::default() }.request(topic, 1)?;
-    let partition_count =
-        require_feature(router, topic, Feature::JobReports, "finding a job by id").await?.partitions.len();
+    let partition_count = describe_queue(router, topic).await?.partitions.len();
     let search = |mut request: wire::ListJobs| async move {
         loop {
             let mut page = partition_page(router, request.clone()).await?;

@@ -3,16 +3,14 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_proto::{
-    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, Feature, IN_ORDER_HEADER, JOB_ID_HEADER,
-    JobOptionSpec, NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_job_header, is_kept_by_retries, job_stamp_of,
-    retry_headers,
+    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, NEEDS_HEADER,
+    PRIORITY_HEADER, TTL_HEADER, is_job_header, is_kept_by_retries, job_stamp_of, retry_headers,
 };
 
 use crate::{error::Error, event::NewEvent};
 
-/// Job options. They require a jobs topic and cluster format 4 (`arqon cluster finish-upgrade`). On an older format a
-/// [`crate::Producer`] rejects the job with `UPGRADE_UNFINISHED`. It rejects invalid options with [`Error::Invalid`].
-/// On other topics the options have no effect.
+/// Job options. On a jobs topic, a [`crate::Producer`] rejects invalid options with [`Error::Invalid`]. On other topics
+/// the options have no effect.
 ///
 /// ```
 /// use std::time::Duration;
@@ -70,7 +68,7 @@ impl NewEvent {
     }
 
     /// Delivers the job only to a worker that has all these labels, such as `gpu` or `model=llama-3`. An operator's
-    /// hardware profile and capabilities are among its labels. At most 8; requires cluster format 10.
+    /// hardware profile and capabilities are among its labels. At most 8.
     #[must_use]
     pub fn needs(mut self, labels: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         let labels: Vec<String> = labels.into_iter().map(|label| label.as_ref().to_owned()).collect();
@@ -84,7 +82,7 @@ impl NewEvent {
     }
 
     /// Jobs with different fairness keys take turns within a priority, so that one key's backlog does not delay the
-    /// others. Has no effect with [`NewEvent::in_order`]. Requires cluster format 10.
+    /// others. Has no effect with [`NewEvent::in_order`].
     #[must_use]
     pub fn fairness_key(self, key: impl Into<String>) -> Self {
         self.set_job_option(FAIRNESS_KEY_HEADER, key.into())
@@ -94,22 +92,12 @@ impl NewEvent {
     /// options that applied to that run only: its delay, expiry time and id.
     ///
     /// A run has one retry: a second one gets the receipt of the latest run. From then on, so does a submission with the
-    /// job's id. Before cluster format 12, the retry is only remembered for as long as a job id.
+    /// job's id.
     #[must_use]
     pub fn retry_of(mut self, (topic, partition, offset): (&str, u32, u64)) -> Self {
         self.headers.retain(|(name, _)| is_kept_by_retries(name));
         self.headers.extend(retry_headers(topic, partition, offset));
         self
-    }
-
-    /// The cluster format that the job's options need.
-    pub(crate) fn job_options_format(&self) -> u32 {
-        self.headers
-            .iter()
-            .filter_map(|(name, _)| JobOptionSpec::of(name))
-            .map(|spec| spec.format)
-            .max()
-            .unwrap_or(Feature::JobOptions.format())
     }
 
     fn set_job_option(mut self, header: &str, value: impl ToString) -> Self {

@@ -54,8 +54,8 @@ impl Event {
 impl NewEvent {
     /// States the outcome of the job whose result this is: [`Outcome::Succeeded`] or [`Outcome::Failed`].
     ///
-    /// The outcome is stored outside the payload from cluster format 7 on. Older clients and clusters read only the payload, so a
-    /// failed result always gets an `error` text: it is added to a JSON object, and other text becomes `{"error": text}`.
+    /// The outcome is stored outside the payload. For readers that see only the payload, a failed result always gets an
+    /// `error` text: it is added to a JSON object, and other text becomes `{"error": text}`.
     /// [`crate::Job::complete`] refuses other outcomes, and a failed result with a binary payload.
     ///
     /// ```

@@ -3,9 +3,8 @@
 use std::{collections::HashSet, fmt, time::Duration};
 
 use arqon_proto::{
-    Feature,
     limits::PIPELINE_COUNT_MAX,
-    wire::{self, ErrorCode, Pipeline, PipelineList, PipelineQuery, PipelineState, PipelineStep, frame::Body},
+    wire::{self, Pipeline, PipelineList, PipelineQuery, PipelineState, PipelineStep, frame::Body},
 };
 use tokio::time::{Instant, sleep};
 
@@ -78,7 +77,7 @@ impl JobHandle {
     /// counts with its latest run. The state is unknown beyond a step whose result the token may not read.
     ///
     /// # Errors
-    /// Same as [`JobHandle::describe`], and `UPGRADE_UNFINISHED`.
+    /// Same as [`JobHandle::describe`].
     pub async fn pipeline(&self) -> Result<Pipeline, Error> {
         self.pipeline_with(Steps::Ends).await
     }
@@ -170,7 +169,7 @@ impl JobHandle {
             else {
                 return Err(Error::unexpected(topic));
             };
-            let list = answer.pipelines.ok_or_else(needs_upgrade)?;
+            let list = answer.pipelines.ok_or_else(|| Error::unexpected(topic))?;
             let Some(stuck) = list.pipelines.iter().find(|it| it.incomplete && it.step_count <= known_count) else {
                 return Ok(list);
             };
@@ -198,16 +197,6 @@ fn append(pipeline: &mut Pipeline, mut rest: Pipeline, wanted: Steps) {
     }
     let step_count = pipeline.step_count + rest.step_count.saturating_sub(1);
     *pipeline = Pipeline { steps, step_count, has_joins: pipeline.has_joins || rest.has_joins, ..rest };
-}
-
-/// The error for an answer that ignores the question about pipelines.
-pub(super) fn needs_upgrade() -> Error {
-    let message = format!(
-        "following a pipeline needs cluster format {}: upgrade all nodes and Shields to 0.5.0 or later, \
-         then run `arqon cluster finish-upgrade`",
-        Feature::Pipelines.format()
-    );
-    Error::server(ErrorCode::UpgradeUnfinished, message)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use prost::Message;
 use super::results::Results;
 use crate::{error::Error, event::Event, transport::router::Router};
 
-/// No topic has this id, so an older client finds the members gone, and never reads live results.
+/// No topic has this id, so the members are never mistaken for live jobs.
 pub(super) const TOPIC_ID: &[u8] = &[0xff; 16];
 /// Beyond any log, like the offsets of a load test's samples.
 const OFFSET_FIRST: u64 = 1 << 48;

@@ -42,13 +42,6 @@ impl Receipt {
     pub fn is_duplicate(&self) -> bool {
         self.time_ms == 0
     }
-
-    /// The former name of [`Receipt::is_duplicate`].
-    #[deprecated(note = "use `is_duplicate`")]
-    #[must_use]
-    pub fn was_there(&self) -> bool {
-        self.is_duplicate()
-    }
 }
 
 /// The outcome of one batch, once it is known.

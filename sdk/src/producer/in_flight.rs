@@ -35,7 +35,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::{Instant, sleep, timeout_at};
 use wire::frame::Body;
 
-use self::epoch::{AssignedEpoch, request_epoch};
+use self::epoch::request_epoch;
 use super::buffer_pool::BufferPool;
 use crate::{
     error::{Error, timed_out},
@@ -122,7 +122,7 @@ pub(crate) enum Input {
 pub(crate) struct Connected {
     connection: Arc<Connection>,
     /// The producer epoch, if one was requested.
-    epoch: Option<AssignedEpoch>,
+    epoch: Option<u32>,
 }
 
 /// Delivers an input to [`InFlight`]. Called from any thread; must not block.
@@ -152,7 +152,7 @@ pub(crate) struct InFlight {
     needs_epoch: bool,
     /// Request the epoch immediately instead of on the first write.
     requests_epoch_eagerly: bool,
-    /// See [`AssignedEpoch::by_broker`].
+    /// The broker has assigned the epoch, so it can determine what was written under it.
     has_assigned_epoch: bool,
     /// Partitions were added to the topic, so new batches go to the next layout.
     is_superseded: bool,
@@ -282,10 +282,10 @@ impl InFlight {
             Input::BackoffElapsed => self.connect(),
             Input::CapacityAvailable => self.waits_for_capacity = false,
             Input::Connected(Ok(Connected { connection, epoch })) => {
-                if let (Some(sequencing), Some(assigned)) = (&mut self.sequencing, epoch) {
-                    sequencing.epoch = assigned.epoch;
+                if let (Some(sequencing), Some(epoch)) = (&mut self.sequencing, epoch) {
+                    sequencing.epoch = epoch;
                     (self.needs_epoch, self.requests_epoch_eagerly) = (false, false);
-                    self.has_assigned_epoch = assigned.by_broker;
+                    self.has_assigned_epoch = true;
                 }
                 // An epoch may have become necessary while connecting.
                 self.phase = if self.needs_epoch { Phase::Idle } else { Phase::Open(connection) };
@@ -396,15 +396,12 @@ impl InFlight {
         let target = self.target.clone();
         let end = Instant::now() + router.options.attempt_timeout;
         let what = self.name.clone();
-        let epoch_request =
-            self.sequencing.as_ref().filter(|_| self.needs_epoch).map(|sequencing| (sequencing.id, sequencing.epoch));
+        let id_needing_epoch = self.sequencing.as_ref().filter(|_| self.needs_epoch).map(|sequencing| sequencing.id);
         let task = async move {
             let connected = async {
                 let connection = router.connect(&target).await?;
-                let epoch = match epoch_request {
-                    Some((id, previous_epoch)) => {
-                        Some(request_epoch(&connection, &target, id, previous_epoch, end).await?)
-                    }
+                let epoch = match id_needing_epoch {
+                    Some(id) => Some(request_epoch(&connection, &target, id, end).await?),
                     None => None,
                 };
                 Ok(Connected { connection, epoch })

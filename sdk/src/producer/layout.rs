@@ -350,11 +350,6 @@ impl Layouts {
         Ok(PartitionCounts::of(&topic))
     }
 
-    /// The cluster's current format version, as reported by a server.
-    pub(super) async fn format(&self) -> Result<u32, Error> {
-        Ok(self.router.describe_fresh(&self.shared.topic).await?.format)
-    }
-
     /// Waits until a server reports more than `known` partitions for keys.
     async fn wait_for_growth(&self, known: u32) -> Result<PartitionCounts, Error> {
         let deadline = Instant::now() + self.shared.request_timeout;

@@ -186,15 +186,6 @@ impl StreamWriter {
         self.finish(Some(reason)).await
     }
 
-    /// The former name of [`StreamWriter::abort`].
-    ///
-    /// # Errors
-    /// Same as [`StreamWriter::end`].
-    #[deprecated(note = "use `abort`")]
-    pub async fn give_up(&mut self, reason: &str) -> Result<(), Error> {
-        self.abort(reason).await
-    }
-
     async fn finish(&mut self, reason: Option<&str>) -> Result<(), Error> {
         self.flush().await?;
         let event = self.event(EventType::StreamEnd).header(NUMBER_HEADER, self.next.to_string());

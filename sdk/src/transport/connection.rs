@@ -162,9 +162,9 @@ impl Connection {
         self.token.lock().clone()
     }
 
-    /// Whether the connection supports re-authentication and uses a token other than `token`.
+    /// Whether the connection is alive and uses a token other than `token`.
     pub(crate) fn needs_token(&self, token: &Arc<str>) -> bool {
-        self.welcome.token_ms > 0 && self.is_alive() && self.token() != *token
+        self.is_alive() && self.token() != *token
     }
 
     /// Re-authenticates with `token`. Returns its remaining lifetime in milliseconds.

@@ -118,9 +118,6 @@ impl Router {
         let connected = timeout_at(deadline, self.connect(&target)).await;
         let connected = connected.unwrap_or_else(|_| Err(timed_out("complete jobs", "no connection")));
         let connection = connected.inspect_err(|error| self.learn(&target, error))?;
-        if !connection.welcome().completes_and_watches {
-            return Err(Error::server(ErrorCode::Overloaded, "the server is older than 0.5.0; send Produce and Ack"));
-        }
         let mut body = Body::Complete(request);
         let pending = PendingLeaseRequest::new(self, &mut body);
         let answer = match connection.exchange(body, payload, deadline).await {
@@ -160,7 +157,7 @@ impl Router {
         unstored
     }
 
-    /// Makes a single attempt on any server, because an older server may return `NOT_LEADER` forever.
+    /// Makes a single attempt on any server, because the check needs no leader.
     pub(crate) async fn send_permission_check(&self, check: &wire::Work) -> Result<(Body, Bytes), Error> {
         let deadline = Instant::now() + self.options.attempt_timeout;
         match self.any().await?.exchange(Body::Work(check.clone()), &[], deadline).await? {

@@ -18,6 +18,7 @@ use tokio::{
 use wire::{ErrorCode, frame::Body};
 
 use super::{
+    server_version::check_welcome,
     socket::{Reader, Writer, is_tls_alert, open_halves},
     tls::TlsConnector,
     websocket,
@@ -142,7 +143,7 @@ pub(crate) enum Purpose {
 /// Connects to `address` and shakes hands.
 ///
 /// # Errors
-/// `Error::Server` if the server rejects the client, else `Error::Unreachable`.
+/// `Error::Server` if the server rejects the client or is too old, else `Error::Unreachable`.
 pub(crate) async fn dial(
     address: &Address,
     options: &Options,
@@ -180,7 +181,10 @@ pub(crate) async fn dial(
         poll_fn(|context| writer.poll_write(context)).await.map_err(unreachable)?;
         let answer = reader.next().await.map_err(|reason| unreachable(reader.explain(reason)))?;
         match wire::Frame::from_wire(answer).ok().and_then(|(answer, _)| answer.body) {
-            Some(Body::Welcome(welcome)) if CLIENT_VERSIONS.contains(welcome.version) => Ok((reader, writer, welcome)),
+            Some(Body::Welcome(welcome)) if CLIENT_VERSIONS.contains(welcome.version) => {
+                check_welcome(&welcome)?;
+                Ok((reader, writer, welcome))
+            }
             Some(Body::Welcome(welcome)) => Err(no_common_version(welcome.version)),
             Some(Body::Error(error)) => Err(error.into()),
             _ => Err(unreachable(format!("unexpected response to the handshake; {PORT_ADVICE}"))),

@@ -162,7 +162,7 @@ impl Keyring {
         [newest, accepted].into_iter().flatten().find(|token| token != rejected)
     }
 
-    /// Records that `server` accepted `token`, valid for `lifetime_ms` if reported.
+    /// Records that `server` accepted `token`, which is valid for `lifetime_ms`.
     pub(crate) fn accepted(&self, server: &Address, token: &Arc<str>, lifetime_ms: u64) {
         let mut state = self.state.lock();
         state.rejecting.remove(server);
@@ -173,14 +173,12 @@ impl Keyring {
         if !std::mem::take(&mut state.problem).is_empty() {
             tracing::info!("the newest token is in use");
         }
-        if lifetime_ms > 0 {
-            let now = Instant::now();
-            let lifetime = Duration::from_millis(lifetime_ms);
-            let earlier =
-                |known: Option<Instant>, reported: Instant| Some(known.map_or(reported, |known| known.min(reported)));
-            state.expires_at = earlier(state.expires_at, now + lifetime);
-            state.refresh_at = earlier(state.refresh_at, now + lifetime * 2 / 3);
-        }
+        let now = Instant::now();
+        let lifetime = Duration::from_millis(lifetime_ms);
+        let earlier =
+            |known: Option<Instant>, reported: Instant| Some(known.map_or(reported, |known| known.min(reported)));
+        state.expires_at = earlier(state.expires_at, now + lifetime);
+        state.refresh_at = earlier(state.refresh_at, now + lifetime * 2 / 3);
     }
 
     /// Logs once that `server` rejects a client that others accept. Rejecting a token for its times does not mean that

@@ -209,7 +209,7 @@ impl Link {
         inbox
     }
 
-    /// Records that the server supports shared connections.
+    /// Records that the server allows sharing this link.
     pub(crate) fn share(&self) {
         self.is_shared.store(true, Ordering::Relaxed);
     }
@@ -218,7 +218,7 @@ impl Link {
     pub(crate) fn remove_client(&self, client: u64) {
         let Some(inbox) = self.others.lock().remove(&client) else { return };
         inbox.lose(&self.lost("closed by the client"));
-        // Older servers would treat the detach frame as a request.
+        // A server that does not allow sharing would treat the detach frame as a request.
         if self.is_shared.load(Ordering::Relaxed)
             && let Ok(detach) = Outgoing::new(client, 0, Body::Detach(wire::Detach {}), &[])
         {

@@ -331,12 +331,8 @@ impl Router {
             match Connection::attach(&connection, &client.options, token, client.client_id, relayed_address, sees_added)
                 .await
             {
-                // Older servers do not know the request.
-                Err(Error::Server {
-                    code: code @ (ErrorCode::ValidationError | ErrorCode::AuthorizationDenied),
-                    ..
-                }) => {
-                    if !connection.mark_dedicated() && code == ErrorCode::AuthorizationDenied {
+                Err(error) if error.is_denied() => {
+                    if !connection.mark_dedicated() {
                         tracing::warn!(server = %address, "the token lacks the shield:cluster permission; each client opens its own connection");
                     }
                     Ok(None)

@@ -60,7 +60,7 @@ impl Router {
             connected = timeout(attempt_timeout, Box::pin(self.connect(&target))) => connected.ok().and_then(Result::ok),
             _ = &mut cancelled => None,
         };
-        let Some(connection) = connection.filter(|it| it.welcome().completes_and_watches) else { return false };
+        let Some(connection) = connection else { return false };
         let changes = connection.watches.changes.get_or_init(|| {
             let (changes, received) = mpsc::unbounded_channel();
             let task = Task { connection: Arc::downgrade(&connection), attempt_timeout, ..Task::default() };

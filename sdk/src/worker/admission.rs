@@ -24,7 +24,7 @@ impl Admission {
         Self { warns_of_live_jobs, state: Arc::default() }
     }
 
-    /// The latest change that a partition has reported. Unspecified before the first response, and from older servers.
+    /// The latest change that a partition has reported. Unspecified before the first response.
     #[must_use]
     pub fn live_jobs(&self) -> LiveJobs {
         self.state.lock().current

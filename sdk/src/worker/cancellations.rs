@@ -21,7 +21,7 @@ use crate::transport::router::Router;
 /// Jobs that finish within this time cost no poll.
 const START_DELAY: Duration = Duration::from_millis(50);
 const WAIT_MS: u32 = 10_000;
-/// Minimum interval between empty polls. Older servers reject the poll immediately.
+/// Minimum interval between empty polls.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff after a server rejects the poll with a permanent error.
 const REJECTED_BACKOFF: Duration = Duration::from_secs(60);

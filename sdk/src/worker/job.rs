@@ -3,7 +3,7 @@
 use std::{
     borrow::Borrow,
     fmt,
-    sync::{Arc, OnceLock, atomic::Ordering},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -203,10 +203,7 @@ impl Job {
     }
 
     fn own_reporter(&self) -> &Reporter {
-        self.reporter.get_or_init(|| {
-            let is_supported = self.shared.stores_reports.load(Ordering::Relaxed);
-            Reporter::new(self.shared.reports.clone(), self.grant.clone(), self.index, is_supported)
-        })
+        self.reporter.get_or_init(|| Reporter::new(self.shared.reports.clone(), self.grant.clone(), self.index))
     }
 
     fn unflushed_reporter(&self) -> Option<&Reporter> {

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Repeats `work`, which asks for no jobs, to the leader of each partition.
 pub(crate) async fn report(router: Arc<Router>, mut work: wire::Work) -> Infallible {
-    // Older servers take a retry for the withdrawal of an unknown request, and ignore it.
+    // Only a retry may ask for no jobs.
     work.request = WorkRequestId::new(rand::random()).next_retry(RetryLayer::Worker).0;
     work.wait_ms = 2 * INTERVAL.as_millis() as u32;
     let router = &router;

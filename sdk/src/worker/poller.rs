@@ -5,12 +5,12 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
 use arqon_proto::{
-    Feature, RetryLayer, WorkRequestId, limits as wire_limits,
+    RetryLayer, WorkRequestId, limits as wire_limits,
     wire::{self, ErrorCode, frame::Body},
 };
 use bytes::Bytes;
@@ -157,7 +157,6 @@ impl Poller {
     }
 
     fn apply_settings(&self, description: &wire::TopicDescription) {
-        self.shared.stores_reports.store(description.format >= Feature::JobReports.format(), Ordering::Relaxed);
         // A prefetched job would count towards a limit, or take a submitter's turn, long before it runs.
         let is_limited = description.queue.as_ref().is_some_and(|queue| {
             let has_rate = queue.rate.is_some() || queue.key_rate.is_some();

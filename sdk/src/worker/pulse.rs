@@ -193,21 +193,14 @@ impl Pulse {
         };
         let request = async {
             let rig = ending.silencer.call(Body::Fire(fire.into())).await?;
-            ending.requires_silence = match rig.require_silence {
-                Some(is_required) => is_required,
-                // An older node does not report it, and the cached description may be stale.
-                None => {
-                    let topic = Box::pin(shared.session.router.describe_fresh(&shared.queue.topic)).await?;
-                    topic.queue.as_ref().is_some_and(|queue| queue.require_silence)
-                }
-            };
+            ending.requires_silence = rig.require_silence.unwrap_or(true);
             Ok::<_, Error>(rig)
         };
         let rig = tokio::select! {
             rig = request => rig?,
             interruption = pulse.signal.interrupted() => return Err(refusal(interruption)),
         };
-        // An older cluster does not record open pulses, so there may be one before any pulse.
+        // A lease that was stored without an operator type has no record of open pulses, so there may be one.
         if let Some(hook) = hook.as_ref().filter(|_| rig.holder.is_none_or(|holder| holder.operator_type.is_empty()))
             && let Some(Err(error)) = ending.silencer.run(hook, || pulse.signal.holds_rig()).await
         {

@@ -25,8 +25,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports the progress and writes the log of one attempt of a job, from any thread. Cheap to clone.
 ///
-/// Its methods never block or fail. Reports are dropped once the job is settled or its lease is lost, and on a cluster
-/// that is too old to store them.
+/// Its methods never block or fail. Reports are dropped once the job is settled or its lease is lost.
 #[derive(Clone)]
 pub struct Reporter(Arc<Attempt>);
 
@@ -76,8 +75,8 @@ impl fmt::Debug for Reporter {
 }
 
 impl Reporter {
-    pub(super) fn new(destination: Arc<Destination>, grant: Arc<Grant>, index: u32, is_supported: bool) -> Self {
-        let buffer = watch::Sender::new(Buffer { is_closed: !is_supported, ..Default::default() });
+    pub(super) fn new(destination: Arc<Destination>, grant: Arc<Grant>, index: u32) -> Self {
+        let buffer = watch::Sender::new(Buffer::default());
         Self(Arc::new(Attempt { destination, grant, index, buffer }))
     }
 

@@ -54,8 +54,6 @@ pub(crate) struct Shared {
     /// Queue partitions to watch for cancellations.
     pub(super) watched: mpsc::UnboundedSender<QueuePartition>,
     pub(super) reports: Arc<Destination>,
-    /// Whether the cluster's format has progress reports and job logs.
-    pub(super) stores_reports: AtomicBool,
     /// The labels that the application gave the worker.
     pub(super) labels: Mutex<Vec<String>>,
     /// The schemas that it declares; empty for those of its operator.

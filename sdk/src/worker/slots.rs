@@ -12,10 +12,6 @@ use crate::limits;
 #[derive(Clone, Debug)]
 pub struct Slots(Arc<Shared>);
 
-#[doc(hidden)]
-#[deprecated(since = "0.3.0", note = "renamed to `Slots`")]
-pub type Places = Slots;
-
 #[derive(Debug)]
 struct Shared {
     free: Arc<Semaphore>,

@@ -55,14 +55,14 @@ fn assert_recreated(error: &Error) {
 #[tokio::test]
 async fn recreated_topic_fails_the_consumer() {
     let bus = Bus::start(1).await;
-    bus.state().create_known("t", 1);
+    bus.state().create("t", 1);
     let client = client(&bus).await;
     publish(&client, "k", 0..5).await;
     let mut consumer = client.consumer("t", options(From::Earliest)).await.unwrap();
     for number in 0..5 {
         assert_eq!(next(&mut consumer).await, number);
     }
-    bus.state().create_known("t", 1);
+    bus.state().create("t", 1);
     publish(&client, "k", 100..120).await;
     for _ in 0..2 {
         assert_recreated(&consumer.next().await.unwrap_err());
@@ -76,7 +76,7 @@ async fn recreated_topic_fails_the_consumer() {
 #[tokio::test]
 async fn recovered_partition_invalidates_a_position() {
     let bus = Bus::start(1).await;
-    bus.state().create_known("t", 2);
+    bus.state().create("t", 2);
     let client = client(&bus).await;
     let consumer = client.consumer("t", options(From::Earliest)).await.unwrap();
     bus.state().partition("t", 1).recoveries += 1;
@@ -89,63 +89,58 @@ async fn recovered_partition_invalidates_a_position() {
 #[tokio::test]
 async fn saved_position_resumes_all_partitions() {
     let bus = Bus::start(2).await;
-    for is_known in [true, false] {
-        match is_known {
-            true => bus.state().create_known("t", 3),
-            false => bus.state().create("t", 3),
+    bus.state().create("t", 3);
+    let client = client(&bus).await;
+    let mut stored: Option<String> = None;
+    let mut seen = Vec::new();
+    for night in 0..4 {
+        for key in 0..20 {
+            publish(&client, &format!("key {key}"), [night * 100 + key]).await;
         }
-        let client = client(&bus).await;
-        let mut stored: Option<String> = None;
-        let mut seen = Vec::new();
-        for night in 0..4 {
-            for key in 0..20 {
-                publish(&client, &format!("key {key}"), [night * 100 + key]).await;
+        let mut consumer = match &stored {
+            Some(text) => {
+                let position: Position = text.parse().unwrap();
+                client.consumer_from(&position, to_the_end()).await.unwrap()
             }
-            let mut consumer = match &stored {
-                Some(text) => {
-                    let position: Position = text.parse().unwrap();
-                    client.consumer_from(&position, to_the_end()).await.unwrap()
-                }
-                None => client.consumer("t", to_the_end()).await.unwrap(),
-            };
-            // A consumer that is interrupted resumes after its last event.
-            for _ in 0..7 {
-                seen.push(next(&mut consumer).await);
-            }
-            let position = consumer.position().clone();
-            drop(consumer);
-            let mut consumer = client.consumer_from(&position, to_the_end()).await.unwrap();
-            seen.extend(rest(&mut consumer).await);
-            stored = Some(consumer.position().to_string());
-            if is_known && night == 1 {
-                bus.state().grow("t", 5);
-            }
+            None => client.consumer("t", to_the_end()).await.unwrap(),
+        };
+        // A consumer that is interrupted resumes after its last event.
+        for _ in 0..7 {
+            seen.push(next(&mut consumer).await);
         }
-        seen.sort_unstable();
-        let all: Vec<u32> = (0..4).flat_map(|night| (0..20).map(move |key| night * 100 + key)).collect();
-        assert_eq!(seen, all);
+        let position = consumer.position().clone();
+        drop(consumer);
+        let mut consumer = client.consumer_from(&position, to_the_end()).await.unwrap();
+        seen.extend(rest(&mut consumer).await);
+        stored = Some(consumer.position().to_string());
+        if night == 1 {
+            bus.state().grow("t", 5);
+        }
     }
+    seen.sort_unstable();
+    let all: Vec<u32> = (0..4).flat_map(|night| (0..20).map(move |key| night * 100 + key)).collect();
+    assert_eq!(seen, all);
 }
 
 /// The position was saved before the cluster was upgraded to a version that reports topic ids.
 #[tokio::test]
 async fn position_without_a_topic_id_adopts_the_current_one() {
     let bus = Bus::start(1).await;
-    bus.state().create_known("t", 1);
+    bus.state().create("t", 1);
     bus.state().partition("t", 0).recoveries = 1;
     let client = client(&bus).await;
     publish(&client, "k", 0..5).await;
     let stored: Position = "v1:t::3".parse().unwrap();
     let mut consumer = client.consumer_from(&stored, to_the_end()).await.unwrap();
     assert_eq!(rest(&mut consumer).await, [3, 4]);
-    bus.state().create_known("t", 1);
+    bus.state().create("t", 1);
     assert_recreated(&client.consumer_from(consumer.position(), to_the_end()).await.unwrap_err());
 }
 
 #[tokio::test]
 async fn initial_position_is_the_start_offset() {
     let bus = Bus::start(1).await;
-    bus.state().create_known("t", 2);
+    bus.state().create("t", 2);
     let client = client(&bus).await;
     publish(&client, "k", 0..5).await;
     let latest = client.consumer("t", options(From::Latest)).await.unwrap();
@@ -166,7 +161,7 @@ async fn initial_position_is_the_start_offset() {
 #[tokio::test]
 async fn added_partitions_are_read_and_every_key_stays_in_order() {
     let bus = Bus::start(3).await;
-    bus.state().create_known("t", 1);
+    bus.state().create("t", 1);
     let client = client(&bus).await;
     let mut live = client.consumer("t", options(From::Earliest)).await.unwrap();
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -196,7 +191,7 @@ async fn added_partitions_are_read_and_every_key_stays_in_order() {
     assert_eq!(ends.next().await.unwrap(), None);
 }
 
-/// Older servers report no layouts, so the consumer polls the topic metadata.
+/// No partition reports a new layout, so the consumer has to poll the topic metadata.
 #[tokio::test]
 async fn added_partitions_are_discovered_without_layouts() {
     let bus = Bus::start(1).await;

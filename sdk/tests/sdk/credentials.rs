@@ -1,4 +1,4 @@
-//! Token expiry, with servers that do not report a token's lifetime.
+//! Tokens that a server rejects when the client connects.
 
 use std::{
     pin::pin,

@@ -11,11 +11,10 @@ use tokio::time::timeout;
 /// Long enough that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn bus(partition_count: usize, format: u32) -> (Bus, Client) {
+async fn bus(partition_count: usize) -> (Bus, Client) {
     let bus = Bus::start(2).await;
-    bus.state().format = format;
     for topic in ["x.jobs", "x.results", "x.events"] {
-        bus.state().create_known(topic, partition_count);
+        bus.state().create(topic, partition_count);
     }
     let client = connect(&bus).await;
     (bus, client)
@@ -38,29 +37,17 @@ async fn worker(client: &Client) -> Worker {
 }
 
 #[tokio::test]
-async fn job_options_are_rejected_if_the_cluster_would_ignore_them() {
-    let (bus, client) = bus(1, 3).await;
+async fn an_invalid_job_option_is_rejected_only_on_a_jobs_topic() {
+    let (_bus, client) = bus(1).await;
+    producer(&client, "x.events").await.publish(NewEvent::new("x").priority(10)).await.unwrap();
     let jobs = producer(&client, "x.jobs").await;
-    let later = || NewEvent::new("later").delay(Duration::from_secs(9));
-    let rejected = jobs.send(later()).await.unwrap_err();
-    assert_eq!((rejected.error.code(), *rejected.event), (Some(ErrorCode::UpgradeUnfinished), later()));
-    assert!(rejected.error.to_string().contains("finish-upgrade"), "{}", rejected.error);
-    assert!(bus.state().payloads("x.jobs", 0).is_empty(), "nothing is written");
-    jobs.publish(NewEvent::new("plain")).await.unwrap();
-    producer(&client, "x.events").await.publish(later()).await.unwrap();
-    // The upgrade is finished while the producer is open.
-    bus.state().format = 4;
-    jobs.publish(later()).await.unwrap();
-    let asked = bus.state().seen["describe"];
-    jobs.publish(later()).await.unwrap();
-    assert_eq!(bus.state().seen["describe"], asked, "the cluster format is cached");
     let rejected = jobs.send(NewEvent::new("x").priority(10)).await.unwrap_err();
     assert!(rejected.error.to_string().starts_with("arqonbus-priority "), "{}", rejected.error);
 }
 
 #[tokio::test]
 async fn each_submission_of_an_id_gets_the_receipt_of_the_first() {
-    let (bus, client) = bus(8, 4).await;
+    let (bus, client) = bus(8).await;
     let submit = async |client: &Client, id: &str| {
         let jobs = producer(client, "x.jobs").await;
         // Events without a key advance the round-robin partition.
@@ -83,7 +70,7 @@ async fn each_submission_of_an_id_gets_the_receipt_of_the_first() {
 
 #[tokio::test]
 async fn all_waiters_get_their_results_despite_faults() {
-    let (bus, client) = bus(2, 4).await;
+    let (bus, client) = bus(2).await;
     let jobs = producer(&client, "x.jobs").await;
     let mut waiting = tokio::task::JoinSet::new();
     for number in 0..100 {
@@ -125,7 +112,7 @@ async fn all_waiters_get_their_results_despite_faults() {
 
 #[tokio::test]
 async fn acked_job_without_a_result_is_reported_as_settled() {
-    let (bus, client) = bus(1, 4).await;
+    let (bus, client) = bus(1).await;
     let receipt = producer(&client, "x.jobs").await.publish(NewEvent::new("quiet")).await.unwrap();
     let job = client.job(&receipt);
     let waiting = tokio::spawn(async move { job.result().await });
@@ -140,15 +127,15 @@ async fn acked_job_without_a_result_is_reported_as_settled() {
 
 #[tokio::test]
 async fn waiter_fails_when_the_topic_is_recreated() {
-    let (bus, client) = bus(1, 4).await;
+    let (bus, client) = bus(1).await;
     let receipt = producer(&client, "x.jobs").await.publish(NewEvent::new("x")).await.unwrap();
     let job = client.job(&receipt);
     let waiting = tokio::spawn(async move { job.result().await });
     while !bus.state().seen.contains_key("fetch") {
         tokio::task::yield_now().await;
     }
-    bus.state().create_known("x.jobs", 1);
-    bus.state().create_known("x.results", 1);
+    bus.state().create("x.jobs", 1);
+    bus.state().create("x.results", 1);
     bus.shared.changed.notify_waiters();
     let reported = timeout(TIMEOUT, waiting).await.unwrap().unwrap().unwrap_err();
     assert_eq!(reported.code(), Some(ErrorCode::TopicRecreated));

@@ -306,7 +306,7 @@ async fn producer_recovers_from_unknown_producer() {
 #[tokio::test]
 async fn producer_with_an_epoch_is_fenced_by_a_later_one() {
     let (bus, client) = bus("t", 1, 1).await;
-    bus.state().create_known("t", 2);
+    bus.state().create("t", 2);
     let with_epoch =
         |producer_epoch| ProducerOptions { producer_id: Some([7; 16]), producer_epoch, ..Default::default() };
     let keys = ["a", "b", "c", "d"].map(|key| (arqon_sdk::partition_of(key.as_bytes(), 2), key));

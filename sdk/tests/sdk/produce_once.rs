@@ -17,7 +17,7 @@ const ID: [u8; 16] = [7; 16];
 
 async fn bus(partition_count: usize) -> (Bus, Client) {
     let bus = Bus::start(1).await;
-    bus.state().create_known("t", partition_count);
+    bus.state().create("t", partition_count);
     let client = connect(&bus, Duration::from_secs(30)).await;
     (bus, client)
 }
@@ -117,7 +117,7 @@ async fn unknown_outcome_is_resolved_after_another_producer_takes_over() {
 #[tokio::test]
 async fn retry_after_an_unknown_outcome_writes_once() {
     let bus = Bus::start(1).await;
-    bus.state().create_known("t", 3);
+    bus.state().create("t", 3);
     let client = connect(&bus, Duration::from_secs(1)).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     for (number, event) in
@@ -294,7 +294,7 @@ impl tracing::Subscriber for Log {
 #[tokio::test]
 async fn events_behind_an_unknown_outcome_time_out_for_the_whole_outage() {
     let bus = Bus::start(1).await;
-    bus.state().create_known("t", 1);
+    bus.state().create("t", 1);
     let client = connect(&bus, Duration::from_secs(2)).await;
     let producer = client.producer("t", ProducerOptions { in_flight_max: 1, ..Default::default() }).await.unwrap();
     let outage = std::iter::repeat_n(refuse(ErrorCode::Overloaded), 10_000);

@@ -9,7 +9,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn bus_with(jobs: usize) -> (Bus, Client) {
     let bus = Bus::start(2).await;
-    bus.state().create_known("x.jobs", 1);
+    bus.state().create("x.jobs", 1);
     let mut options = Options::new(bus.servers(), "token");
     options.backoff_min = Duration::from_millis(1);
     options.backoff_max = Duration::from_millis(20);

@@ -91,7 +91,7 @@ pub async fn retry(mut args: RetryArgs) -> Result<(), Failure> {
         document["refused"] = json!(retried.refused_count);
         document["refusals"] = json!(refusals);
         document["left_out"] = json!(retried.left_out_count);
-        change::json(document, (count > 0 || !retried.is_incomplete).then_some(count > 0))?;
+        change::json(document, Some(count > 0))?;
     }
     // The error names the first.
     refusals.iter().skip(1).for_each(|refusal| eprintln!("arqon: {}", escaped(refusal)));

@@ -1,11 +1,9 @@
 //! Producer epochs: where they come from, and how one is requested from the leader.
 
-use std::time::SystemTime;
-
 use arqon_proto::wire;
 use bytes::Bytes;
 use tokio::time::Instant;
-use wire::{ErrorCode, frame::Body};
+use wire::frame::Body;
 
 use crate::{
     error::Error,
@@ -34,31 +32,18 @@ pub(crate) enum EpochSource {
     },
 }
 
-/// The result of [`request_epoch`].
-pub(super) struct AssignedEpoch {
-    pub(super) epoch: u32,
-    /// Assigned by the broker, which can then also determine what was written under it.
-    pub(super) by_broker: bool,
-}
-
-/// Requests an epoch from the leader. For older servers, falls back to a clock-derived epoch above `previous_epoch`.
+/// Requests an epoch from the leader.
 pub(super) async fn request_epoch(
     connection: &Connection,
     target: &Target,
     id: [u8; 16],
-    previous_epoch: u32,
     deadline: Instant,
-) -> Result<AssignedEpoch, Error> {
+) -> Result<u32, Error> {
     let Target::Leader { topic, partition } = target else { return Err(Error::unexpected("the leader")) };
     let producer_id = Bytes::copy_from_slice(&id);
     let open = wire::Produce { topic: topic.clone(), partition: *partition, producer_id, ..Default::default() };
     match connection.exchange(Body::Produce(open), &[], deadline).await? {
-        (Body::Produced(produced), _) => Ok(AssignedEpoch { epoch: produced.producer_epoch, by_broker: true }),
-        (Body::Error(error), _) if error.code() == ErrorCode::ValidationError && error.field != "producer_id" => {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            let epoch = u32::try_from(now.as_secs()).unwrap_or(u32::MAX).max(previous_epoch.saturating_add(1));
-            Ok(AssignedEpoch { epoch, by_broker: false })
-        }
+        (Body::Produced(produced), _) => Ok(produced.producer_epoch),
         (Body::Error(error), _) => Err(error.into()),
         _ => Err(Error::unexpected("the leader")),
     }

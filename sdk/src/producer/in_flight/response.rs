@@ -39,11 +39,9 @@ impl InFlight {
         let is_renumbering = self.renumber;
         let slot = &mut self.slots[index];
         let is_sequenced = self.sequencing.is_some();
-        let has_own_epoch =
-            self.has_assigned_epoch || self.sequencing.as_ref().is_some_and(|s| s.epoch_source == EpochSource::Local);
         match error.code() {
             // The epoch is exclusive to this producer, so the duplicate can only be this batch.
-            Some(ErrorCode::Duplicate) if slot.maybe_written || has_own_epoch => match whole_duplicate(&error, slot) {
+            Some(ErrorCode::Duplicate) if slot.maybe_written || is_sequenced => match whole_duplicate(&error, slot) {
                 Some(base_offset) => {
                     let durability = slot.produce.durability;
                     self.resolve(index, wire::Produced { base_offset, time_ms: 0, durability, ..Default::default() });
@@ -69,8 +67,8 @@ impl InFlight {
                 }
                 self.retry(&error);
             }
-            // A duplicate on the first send: another producer uses this clock-derived epoch.
-            Some(ErrorCode::OutOfOrder | ErrorCode::UnknownProducer | ErrorCode::Duplicate)
+            // The batch is not written and its sequence number is refused, so continue in a new epoch.
+            Some(ErrorCode::OutOfOrder | ErrorCode::UnknownProducer)
                 if is_sequenced && !slot.maybe_written && !slot.renumbered =>
             {
                 slot.state = State::Waiting;
@@ -99,7 +97,7 @@ impl InFlight {
     pub(super) fn on_fenced(&mut self, index: usize, error: &Error) {
         let Some(sequencing) = &mut self.sequencing else { return };
         let slot = &mut self.slots[index];
-        // Older servers do not check whether an earlier attempt was written.
+        // Only an epoch that the broker has assigned lets it rule out that an earlier attempt was written.
         let is_certain = !slot.maybe_written || self.has_assigned_epoch;
         slot.maybe_written &= !is_certain;
         if sequencing.epoch_source == (EpochSource::Broker { stops_when_fenced: true }) {

@@ -21,6 +21,7 @@ use crate::{
     transport::{
         connection::Connection,
         retry::{Backoff, RetryClass, classify, named_leader},
+        server_version::check_format,
     },
 };
 
@@ -167,7 +168,7 @@ impl Router {
         let mut counts = self.partition_counts.lock();
         if let Some(count) = counts.get_mut(id) {
             *count = description.partitions.len().max(*count);
-        } else if !id.is_empty() {
+        } else {
             if counts.len() >= limits::TOPIC_COUNT_MAX {
                 counts.clear();
             }
@@ -279,7 +280,10 @@ impl Router {
 
 async fn describe_at(connection: &Connection, body: &Body, deadline: Instant) -> Result<wire::TopicDescription, Error> {
     match connection.exchange(body.clone(), &[], deadline).await? {
-        (Body::TopicDescription(description), _) => Ok(description.join_added()),
+        (Body::TopicDescription(description), _) => {
+            check_format(&description)?;
+            Ok(description.join_added())
+        }
         (Body::Error(error), _) => Err(error.into()),
         _ => Err(Error::unexpected(connection.address().as_str())),
     }

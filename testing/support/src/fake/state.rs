@@ -6,7 +6,8 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, JOB_ID_HEADER, Offset, TokenError, TopicClass, check_records, encode_stamps, results_topic_of, wire,
+    Batch, FORMAT_NEWEST, JOB_ID_HEADER, Offset, TokenError, TopicClass, check_records, encode_stamps,
+    results_topic_of, wire,
 };
 use bytes::{Bytes, BytesMut};
 use wire::{ErrorCode, LeaseRef, frame::Body, list_offsets::At};
@@ -37,8 +38,10 @@ pub struct State {
     pub revoking: BTreeSet<usize>,
     /// The nodes' clocks are behind, so that no token is valid yet.
     pub clocks_behind: bool,
-    /// The cluster format version; 0 if not reported.
-    pub format: u32,
+    /// The handshake is that of a server that clients must refuse.
+    pub is_outdated: bool,
+    /// The cluster format, if it is not the newest.
+    pub format: Option<u32>,
     /// Requests seen, by the name of their body.
     pub seen: HashMap<&'static str, u32>,
     topic_count: u32,
@@ -47,7 +50,6 @@ pub struct State {
 pub struct Topic {
     pub partitions: Vec<Partition>,
     pub leaders: Vec<usize>,
-    /// Empty to imitate an older server, which reports no layouts either. See [`State::create_known`].
     pub id: Bytes,
 }
 
@@ -127,27 +129,15 @@ pub fn error(code: ErrorCode, message: &str, field: &str) -> wire::Error {
 }
 
 impl State {
+    /// Creates a topic, and replaces any topic with the same name.
     pub fn create(&mut self, topic: &str, partition_count: usize) {
-        let node_count = self.addresses.len();
-        self.topics.insert(
-            topic.to_owned(),
-            Topic {
-                partitions: (0..partition_count).map(|_| Partition::default()).collect(),
-                leaders: (0..partition_count).map(|index| index % node_count).collect(),
-                id: Bytes::new(),
-            },
-        );
-    }
-
-    /// Creates a topic with an id and layouts, like a current server. Replaces any topic with the same name.
-    pub fn create_known(&mut self, topic: &str, partition_count: usize) {
-        self.create(topic, 0);
         self.topic_count += 1;
-        self.topic(topic).id = u128::from(self.topic_count).to_be_bytes().to_vec().into();
+        let id = u128::from(self.topic_count).to_be_bytes().to_vec().into();
+        self.topics.insert(topic.to_owned(), Topic { partitions: Vec::new(), leaders: Vec::new(), id });
         self.grow(topic, partition_count);
     }
 
-    /// Adds partitions to a topic that has an id.
+    /// Adds partitions to a topic.
     pub fn grow(&mut self, topic: &str, partition_count: usize) {
         let node_count = self.addresses.len();
         let found = self.topic(topic);
@@ -222,7 +212,13 @@ impl State {
                 Err(TokenError::NotYetValid.into())
             }
             Body::Hello(_) => {
-                let mut welcome = wire::Welcome { version: 1, tenant: "acme".into(), ..Default::default() };
+                let mut welcome = wire::Welcome {
+                    version: 1,
+                    tenant: "acme".into(),
+                    token_ms: 3_600_000,
+                    completes_and_watches: !self.is_outdated,
+                    ..Default::default()
+                };
                 if let Some(node) = node.filter(|_| self.names_peers) {
                     (welcome.node, welcome.isolated) = (node as u64 + 1, self.silent.contains(&node));
                     welcome.peer_addresses.clone_from(&self.addresses);
@@ -317,17 +313,15 @@ impl State {
             topic_id: found.id.clone(),
             class: class.name().to_owned(),
             results_topic: if class == TopicClass::Jobs { results_topic_of(topic) } else { String::new() },
-            format: self.format,
+            format: self.format.unwrap_or(FORMAT_NEWEST),
             ..Default::default()
         };
         Ok((Body::TopicDescription(description), Vec::new()))
     }
 
     fn produce(&mut self, node: Option<usize>, produce: &wire::Produce, payload: &Bytes) -> Answer {
-        // Older servers neither assign epochs nor compare a duplicate's content.
-        let is_new = self.topics.get(&produce.topic).is_some_and(|topic| !topic.id.is_empty());
         let partition = self.led(node, &produce.topic, produce.partition)?;
-        if is_new && payload.is_empty() {
+        if payload.is_empty() {
             let producer_epoch = partition.open_producer(&produce.producer_id);
             return Ok((Body::Produced(wire::Produced { producer_epoch, ..Default::default() }), Vec::new()));
         }
@@ -356,9 +350,7 @@ impl State {
         if !blocked.is_empty() {
             return Err(wire::Error { blocked, ..error(ErrorCode::PolicyBlocked, "some are blocked", "payload") });
         }
-        if is_new {
-            partition.check_repeat(&batch, produce.partition_count)?;
-        }
+        partition.check_repeat(&batch, produce.partition_count)?;
         partition.check_sequence(&batch)?;
         partition.check_tokens(&produce.lease_tokens, &mut batch)?;
         let known = partition.known_jobs(&batch);
