@@ -8,7 +8,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).resolve()
 PROGRAM = Path(os.environ.get("ARQON_PROGRAM", TARGET / "release/arqon"))
-PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.5.0", "26feae98"
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.6.0", "2ccc4652"
 
 
 def run(*command, **environment) -> str:

@@ -1,62 +1,46 @@
-"""The source trees of earlier releases, from Git, and the clients that are built from them."""
+"""The source tree of the last release, from Git, and its binary and Python package."""
 
 import os
 import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).parents[2]
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "releases"
-COMMITS = {"0.3.0": "c14a577", "0.4.0": "b09df795", "0.5.0": "26feae98"}
-CLIENT_VERSIONS = ["0.4.0", "0.5.0"]
-"""The releases whose binary and Python package are built."""
+RELEASES = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "releases"
+VERSION, COMMIT = "0.6.0", "2ccc4652"
 
 
 @dataclass(frozen=True)
-class Release:
-    version: str
-    commit: str
-    tree: Path
-
-
-@dataclass(frozen=True)
-class Client:
-    release: Release
+class Build:
     program: Path
     packages: Path
+    """A directory for `PYTHONPATH`."""
 
 
-@cache
-def extract(version):
-    tree = TARGET / version
+@pytest.fixture(scope="session")
+def release_tree():
+    tree = RELEASES / VERSION
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
-    archive = subprocess.check_output(["git", "archive", COMMITS[version]], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", COMMIT], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=tree, check=True)
-    return Release(version, COMMITS[version], tree)
+    return tree
 
 
-@pytest.fixture(params=COMMITS)
-def release(request):
-    return extract(request.param)
-
-
-@pytest.fixture(scope="session", params=CLIENT_VERSIONS)
-def client(request, tmp_path_factory):
-    """The CLI and the Python package of a release. They would overwrite today's in a shared build directory."""
-    release = extract(request.param)
-    build = TARGET / f"build-{release.version}"
+@pytest.fixture(scope="session")
+def release_build(release_tree, tmp_path_factory):
+    """Has its own build directory, because it would overwrite the current build."""
+    target = RELEASES / f"build-{VERSION}"
     wheels = tmp_path_factory.mktemp("wheels")
     packages = tmp_path_factory.mktemp("packages")
-    environment = os.environ | {"CARGO_TARGET_DIR": str(build), "GIT_CEILING_DIRECTORIES": str(TARGET)}
+    variables = {"CARGO_TARGET_DIR": str(target), "CARGO_INCREMENTAL": "0", "GIT_CEILING_DIRECTORIES": str(RELEASES)}
     wheel = ["--features=shared", "--compression-method=stored", "--manifest-path=sdk/python/Cargo.toml"]
     for command in ["cargo", "build"], ["maturin", "build", *wheel, "--out", wheels]:
-        subprocess.run(["nice", *command, "--locked"], cwd=release.tree, env=environment, check=True)
+        subprocess.run(["nice", *command, "--locked"], cwd=release_tree, env=os.environ | variables, check=True)
     install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", packages]
     subprocess.run([*install, *wheels.iterdir()], check=True)
-    return Client(release, build / "debug/arqon", packages)
+    return Build(target / "debug/arqon", packages)

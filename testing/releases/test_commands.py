@@ -1,4 +1,4 @@
-"""The commands in each release's manual."""
+"""The commands in the last release's manual."""
 
 import os
 import re
@@ -8,43 +8,36 @@ from pathlib import Path
 PROGRAM = os.environ["ARQON_PROGRAM"]
 CLI_TESTS = os.environ["ARQON_CLI_TESTS"]
 """The test binary of `cli/`, which can follow the guides of another tree."""
-CORRECTED = {
-    # Wrong result: it starts a canary on the evidence of jobs that only a retired version ran.
-    "0.5.0": {"canary": "cannot promote shout@3: 0 of 0 jobs succeeded in both versions"},
-}
-"""The guides that must fail with the current CLI, each with a part of its error."""
 
 
-def follow_guides(release, corrected, **variables):
-    source = (release.tree / "cli/tests/cli/manual/commands.rs").read_text()
+def follow_guides(tree, **variables):
+    source = (tree / "cli/tests/cli/manual/commands.rs").read_text()
     tests = [f"manual::commands::{name}" for name in re.findall(r"#\[test\]\nfn (\w+)", source)]
     ran = subprocess.run(
         [CLI_TESTS, "--exact", *tests],
         cwd=Path(__file__).parents[2] / "cli",
-        env=os.environ | {"ARQON_MANUAL_ROOT": str(release.tree)} | variables,
+        env=os.environ | {"ARQON_MANUAL_ROOT": str(tree)} | variables,
         stdout=subprocess.PIPE,
         text=True,
         check=False,
     )
-    assert f" {len(tests) - len(corrected)} passed; {len(corrected)} failed" in ran.stdout, ran.stdout
-    for guide, error in corrected.items():
-        assert f"manual::commands::{guide} ... FAILED" in ran.stdout and error in ran.stdout, ran.stdout
+    assert f" {len(tests)} passed; 0 failed" in ran.stdout, ran.stdout
 
 
-def test_the_guides_with_the_current_cli(release):
-    follow_guides(release, CORRECTED.get(release.version, {}))
+def test_the_guides_with_the_current_cli(release_tree):
+    follow_guides(release_tree)
 
 
-def test_the_guides_with_the_released_cli(client):
-    follow_guides(client.release, {}, ARQON_MANUAL_CLIENT=str(client.program))
+def test_the_guides_with_the_released_cli(release_tree, release_build):
+    follow_guides(release_tree, ARQON_MANUAL_CLIENT=str(release_build.program))
 
 
-def test_every_command_still_has_its_options(release):
+def test_every_command_still_has_its_options(release_tree):
     def options(text):
         return set(re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)", text, re.MULTILINE))
 
-    top, *sections = re.split(r"^#+ `?arqon", (release.tree / "docs/reference/cli.md").read_text(), flags=re.MULTILINE)
-    # From 0.5.0 on, the page's first block has the options of every command.
+    top, *sections = re.split(r"^#+ `?arqon", (release_tree / "docs/reference/cli.md").read_text(), flags=re.MULTILINE)
+    # The page's first block has the options of every command.
     global_options = options(top.partition("\n```\n")[0])
     assert len(sections) > 100
     for section in sections:

@@ -1,6 +1,7 @@
-"""The examples of each release, against the current SDKs and nodes."""
+"""The example programs of the last release, against the current SDKs and nodes."""
 
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -8,10 +9,23 @@ from pathlib import Path
 
 import pytest
 from arqonbus import LocalBus
+from conftest import COMMIT, ROOT
 
-ROOT = Path(__file__).parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 TIMEOUT = 120
+MANIFEST = f"""
+[package]
+name = "released-examples"
+edition = "2024"
+
+[workspace]
+
+[dependencies]
+arqon-features = {{ path = "{ROOT}/testing/workspace-hack" }}
+arqon-operators = {{ path = "{ROOT}/operators" }}
+arqon-sdk = {{ path = "{ROOT}/sdk" }}
+tokio = "1"
+"""
 
 
 @pytest.fixture
@@ -33,15 +47,18 @@ def running(local, *command):
             process.kill()
 
 
-@pytest.fixture(scope="session")
-def rust_examples():
-    subprocess.run([ROOT / ".ci/released-examples"], check=True)
-    return TARGET / "debug/examples"
-
-
-def test_rust(release, rust_examples, local):
+def test_rust(release_tree, local, tmp_path):
     def example(name):
-        return rust_examples / f"r{release.commit}-{name}"
+        return TARGET / f"debug/examples/released-{name}"
+
+    (tmp_path / "examples").mkdir()
+    for source in *release_tree.glob("sdk/examples/*.rs"), *release_tree.glob("operators/examples/*.rs"):
+        shutil.copy(source, tmp_path / f"examples/released-{source.name}")
+    # With the same versions and profiles, the workspace's libraries are reused.
+    shutil.copy(ROOT / "Cargo.lock", tmp_path)
+    _, heading, profiles = (ROOT / "Cargo.toml").read_text().partition("[profile.dev]")
+    (tmp_path / "Cargo.toml").write_text(MANIFEST + heading + profiles)
+    subprocess.run(["cargo", "build", "--examples", "--target-dir", TARGET], cwd=tmp_path, check=True)
 
     workers = {
         "plain": [example("work"), local.url, "plain.jobs", "plain.results"],
@@ -57,20 +74,20 @@ def test_rust(release, rust_examples, local):
     assert output_of(local, example("orders"), "publish").startswith("order 1 ")
 
 
-def test_the_minimal_python_client(release, local):
-    client = [sys.executable, release.tree / "examples/python-client/arqonbus_client.py"]
+def test_the_minimal_python_client(release_tree, local):
+    client = [sys.executable, release_tree / "examples/python-client/arqonbus_client.py"]
     local.run("topic", "create", "greetings")
     assert output_of(local, *client, "publish", "greetings", text="hello\n") == "0\n"
     with running(local, *client, "read", "greetings") as reader:
         assert reader.stdout.readline() == "0 hello\n"
 
 
-def test_the_lab(release):
-    subprocess.run([release.tree / "examples/lab/run"], check=True)
+def test_the_lab(release_tree):
+    subprocess.run([release_tree / "examples/lab/run"], check=True)
 
 
-def test_the_slow_examples_are_those_that_other_suites_run(release):
+def test_the_slow_examples_are_those_that_other_suites_run():
     """The suites `embeddings` and `kafka-*` run today's copy. Once that differs, run the release's copy here."""
-    changed = ["git", "diff", "--name-only", "--diff-filter=a", release.commit, "--", "examples/kafka"]
+    changed = ["git", "diff", "--name-only", "--diff-filter=a", COMMIT, "--", "examples/kafka"]
     files = subprocess.check_output([*changed, "examples/embeddings", ":!*.md"], cwd=ROOT, text=True)
     assert files == ""

@@ -1,19 +1,58 @@
-"""An upgrade, a rollback and a finished upgrade, while the clients of a release keep running."""
+"""An upgrade, a rollback and a finished upgrade, while the clients of the last release keep running."""
 
 import json
+import subprocess
 import sys
+import time
+from contextlib import ExitStack
 from pathlib import Path
 from subprocess import PIPE, Popen
 
 from arqonbus import BusClient
 from arqonbus.local import find_program
-from test_mixed_cluster import NODES, TIMEOUT, Cluster
+
+TIMEOUT = 120
+NODES = (1, 2, 3)
 
 
-def test_released_clients_lose_and_repeat_nothing(client, tmp_path):
+class Cluster(ExitStack):
+    def __init__(self, program, data):
+        super().__init__()
+        info = json.loads(subprocess.check_output([program, "up", "--prepare", "--json", "--data", data]))
+        self.servers = info["server"]
+        self._token = info["token"]
+        self._data = data
+        self._nodes = {}
+
+    def start(self, program, *numbers):
+        """Starts or replaces these nodes, and waits until they are ready."""
+        for number in numbers:
+            if old := self._nodes.get(number):
+                old.terminate()
+                old.wait(TIMEOUT)
+            command = [program, "node", "--log-level=warn", f"--config={self._data}/node-{number}.toml"]
+            self._nodes[number] = self.enter_context(Popen(command))
+            self.callback(self._nodes[number].kill)
+        for number in numbers:
+            self.succeed(f"health --config={self._data}/node-{number}.toml")
+
+    def succeed(self, line):
+        """Repeats a command of the current CLI until it succeeds."""
+        environment = {"ARQON_SERVER": self.servers, "ARQON_TOKEN": self._token}
+        command = [find_program(), *line.split()]
+        deadline = time.monotonic() + TIMEOUT
+        while True:
+            done = subprocess.run(command, env=environment, capture_output=True, timeout=TIMEOUT, check=False)
+            if done.returncode == 0:
+                return
+            assert time.monotonic() < deadline, done.stderr
+            time.sleep(0.3)
+
+
+def test_released_clients_lose_and_repeat_nothing(release_build, tmp_path):
     def expect_progress():
         print(file=load.stdin, flush=True)
-        assert load.stdout.readline().startswith(str(client.packages))
+        assert load.stdout.readline().startswith(str(packages))
 
     def replace(number, program):
         cluster.succeed(f"health --config={tmp_path}/node-{number}.toml --may-stop")
@@ -23,23 +62,24 @@ def test_released_clients_lose_and_repeat_nothing(client, tmp_path):
     def stored(topic):
         return [[it.partition, it.offset, it.json()["number"]] for it in bus.consume(topic, stop_at_end=True)]
 
-    with Cluster(client.program, tmp_path) as cluster:
-        cluster.start(client.program, *NODES)
+    packages = release_build.packages
+    with Cluster(release_build.program, tmp_path) as cluster:
+        cluster.start(release_build.program, *NODES)
         for topic in "numbers", "echo.jobs":
             cluster.succeed(f"topic create {topic} --partitions 3")
         token = tmp_path / "token"
-        environment = {"ARQON_SERVER": cluster.servers, "ARQON_TOKEN_FILE": token, "PYTHONPATH": client.packages}
+        environment = {"ARQON_SERVER": cluster.servers, "ARQON_TOKEN_FILE": token, "PYTHONPATH": packages}
         command = [sys.executable, Path(__file__).with_name("load.py")]
         load = cluster.enter_context(Popen(command, env=environment, stdin=PIPE, stdout=PIPE, text=True))
         cluster.callback(load.kill)
         expect_progress()
 
-        for program in find_program(), client.program, find_program():
+        for program in find_program(), release_build.program, find_program():
             for number in NODES:
                 replace(number, program)
         cluster.succeed("cluster finish-upgrade")
         expect_progress()
-        # This node recovers a log that has entries of both formats.
+        # This node recovers a log that has entries of both versions.
         replace(1, find_program())
 
         published, consumed, results = json.loads(load.communicate(timeout=2 * TIMEOUT)[0])

@@ -12,7 +12,6 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::{pages_in, read, root};
-use crate::replays::{CANDIDATE, pictures, worker};
 use crate::running::{Cluster, succeed};
 
 /// Tests of other modules and suites, each with the guides whose examples it runs.
@@ -126,12 +125,7 @@ fn composing() {
 
 #[test]
 fn circuits() {
-    // The guides up to 0.4.0 have another example.
-    let job =
-        match fs::read_to_string(manual_root().join("examples/circuits/audio.yaml")).unwrap().contains("input_flags") {
-            true => r#"{"job_id":"7","audio":"heard","input_simulated":true,"input_flags":[]}"#,
-            false => r#"{"job_id":"7","features":[0.25,0.5]}"#,
-        };
+    let job = r#"{"job_id":"7","audio":"heard","input_simulated":true,"input_flags":[]}"#;
     let printed = [r#"{"id":7,"gross":144}"#, job, "input.audio/0/0"];
     Reader::new().follow("docs/guides/circuits.md", &printed);
 }
@@ -154,10 +148,9 @@ fn artifacts() {
 fn policies() {
     let reader = Reader::new();
     let policies = root().join("shield/overseer/tests/policies");
-    // These files replace the output of `opa build`. The guides up to 0.4.0 do not write `pulses.jsonl`.
+    // These files replace the output of `opa build`.
     reader.shell(&format!(
-        r#"cp {policies:?}/pulse_limits.wasm policy.wasm; tar czf pulse_limits.tar.gz policy.wasm; cp policy.wasm stricter.wasm
-        echo '{{"device": "speaker", "volts": 1, "amperes": 0.1, "seconds": 1}}' >pulses.jsonl"#
+        "cp {policies:?}/pulse_limits.wasm policy.wasm; tar czf pulse_limits.tar.gz policy.wasm; cp policy.wasm stricter.wasm"
     ));
     reader.follow("docs/guides/policies.md", &[r#""verdict":"ALLOW""#, r#""policy":"pulse_limits""#]);
 }
@@ -186,18 +179,7 @@ fn rigs() {
 
 #[test]
 fn replay() {
-    let reader = Reader::new();
-    if !fs::read_to_string(manual_root().join("docs/guides/replay.md")).unwrap().contains("genesis.jobs") {
-        reader.follow("docs/guides/replay.md", &["verdict: pass", "shout@2 is promoted", "jobs and results match"]);
-        return;
-    }
-    // The guides up to 0.4.0 assume a queue with workers and past jobs.
-    let cluster = &reader.cluster;
-    let folder = reader.folder.path();
-    reader.shell("arqon topic create genesis.jobs; touch compare.toml");
-    let _workers = [worker(cluster, folder, "1", ""), worker(cluster, folder, "2", CANDIDATE)];
-    succeed(&mut cluster.arqon(&["publish", "genesis.jobs", "--wait"]), pictures().repeat(25).as_bytes());
-    reader.follow("docs/guides/replay.md", &["100 jobs", "genesis@2"]);
+    Reader::new().follow("docs/guides/replay.md", &["verdict: pass", "shout@2 is promoted", "jobs and results match"]);
 }
 
 #[test]
@@ -231,10 +213,7 @@ fn console() {
 
 #[test]
 fn http() {
-    // Releases up to 0.5.0 have no such page.
-    if manual_root().join("docs/guides/http.md").exists() {
-        Reader::new().follow("docs/guides/http.md", &["HELLO", "LATER", r#""result":3"#]);
-    }
+    Reader::new().follow("docs/guides/http.md", &["HELLO", "LATER", r#""result":3"#]);
 }
 
 #[test]
