@@ -1,17 +1,8 @@
 //! The command line and hardware that every report states.
 
 /// Options that name local paths. They are omitted from the reported command.
-const PATH_OPTIONS: [&str; 9] = [
-    "--arqon",
-    "--before",
-    "--after",
-    "--nats-server",
-    "--kafka-libs",
-    "--dir",
-    "--python",
-    "--celery-python",
-    "--redis-server",
-];
+const PATH_OPTIONS: [&str; 8] =
+    ["--arqon", "--before", "--nats-server", "--kafka-libs", "--dir", "--python", "--celery-python", "--redis-server"];
 
 /// The last two lines of a text report.
 pub fn footer() -> String {

@@ -82,8 +82,6 @@ enum Command {
     Quotas(quotas::QuotasArgs),
     /// Compare the Python SDK with the Rust SDK, nats-py and Celery
     Python(python::PythonArgs),
-    /// Deprecated: runs `backends` on 1, 100 and 1,000 partitions
-    Rounds(compare::RoundsArgs),
 }
 
 impl Command {
@@ -108,7 +106,6 @@ impl Command {
                 compaction::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
             }
             Self::Comparison(comparison) => compare::run(comparison).await,
-            Self::Rounds(args) => compare::run(args.successor()).await,
             Self::Failover(args) => {
                 let as_json = args.json;
                 failover::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
@@ -147,7 +144,7 @@ fn main() -> ExitCode {
         release::allow_development();
     }
     // A comparison prints its finished cases when it is stopped.
-    let handles_signals = matches!(command, Command::Comparison(_) | Command::Rounds(_));
+    let handles_signals = matches!(command, Command::Comparison(_));
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => return failed(&format!("cannot start the async runtime: {error}")),

@@ -1,6 +1,6 @@
 //! The report of `arqon-bench self`, as a table and as JSON, and shared statistics.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
@@ -169,25 +169,7 @@ pub fn percentile(sorted: &[f64], part: f64) -> f64 {
 
 /// Now, in RFC 3339 and UTC.
 pub fn date_now() -> String {
-    date_text(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
-}
-
-/// RFC 3339 in UTC. Days to date as in "chrono-Compatible Low-Level Date Algorithms" (Hinnant).
-fn date_text(unix_seconds: u64) -> String {
-    let days = unix_seconds / 86_400 + 719_468;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let seconds = unix_seconds % 86_400;
-    let hour = seconds / 3_600;
-    let minute = seconds / 60 % 60;
-    let second = seconds % 60;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+    humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
 }
 
 #[cfg(test)]
@@ -223,13 +205,5 @@ mod tests {
         }
         assert_eq!(document["cases"][0]["durability"], "majority-fsync");
         assert!(report.table().contains("publish"));
-    }
-
-    #[test]
-    fn dates_are_formatted_correctly() {
-        assert_eq!(date_text(0), "1970-01-01T00:00:00Z");
-        assert_eq!(date_text(951_782_399), "2000-02-28T23:59:59Z");
-        assert_eq!(date_text(951_782_400), "2000-02-29T00:00:00Z");
-        assert_eq!(date_text(1_767_225_599), "2025-12-31T23:59:59Z");
     }
 }

@@ -1,7 +1,6 @@
 //! Configures the level and format of logging to standard error.
 
 mod repeats;
-mod targets;
 
 use std::io::IsTerminal;
 
@@ -61,7 +60,7 @@ pub fn start(args: LogArgs, configured: &str, configured_json: bool) {
     // A worker of `arqon eval run` is not meant to get live jobs.
     let quiet = if std::env::var_os("ARQON_EVAL").is_some() { ",arqon_sdk::worker::admission=off" } else { "" };
     let chosen = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    let chosen = chosen.and_then(|filter| EnvFilter::builder().parse(targets::in_all_crates(&filter)).ok());
+    let chosen = chosen.and_then(|filter| EnvFilter::builder().parse(filter).ok());
     let filter = chosen
         .unwrap_or_else(|| EnvFilter::new(format!("{level},openraft={openraft},h2=warn,hyper=warn,tower=warn{quiet}")));
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Repeats::default());

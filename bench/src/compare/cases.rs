@@ -128,18 +128,11 @@ pub fn chosen(parts: &[String]) -> Result<Vec<Case>, String> {
         return Ok(HEADLINE.to_vec());
     }
     let all = || HEADLINE.iter().chain(OTHERS).copied();
-    let mut known = Vec::new();
-    for part in parts {
-        if all().any(|case| case.name.contains(part.as_str())) {
-            known.push(part.as_str());
-        } else if let Some(successor) = super::deprecated::successor_of(part) {
-            known.push(successor);
-        } else {
-            let names: Vec<_> = all().map(|case| case.name).collect();
-            return Err(format!("--cases {part}: no such case; the cases are {}", names.join(", ")));
-        }
+    if let Some(part) = parts.iter().find(|part| !all().any(|case| case.name.contains(part.as_str()))) {
+        let names: Vec<_> = all().map(|case| case.name).collect();
+        return Err(format!("--cases {part}: no such case; the cases are {}", names.join(", ")));
     }
-    let mut cases: Vec<_> = all().filter(|case| known.iter().any(|part| case.name.contains(part))).collect();
+    let mut cases: Vec<_> = all().filter(|case| parts.iter().any(|part| case.name.contains(part.as_str()))).collect();
     if cases[0].is_load() {
         cases.insert(0, PUBLISH);
     }

@@ -57,9 +57,6 @@ pub async fn run(comparison: Comparison) -> Result<String, String> {
     if disk.is_tmpfs() {
         report.warn("the data directory is on tmpfs, so no disk is measured; choose another with --dir".to_owned());
     }
-    if let Some(warning) = args.deprecated.warning() {
-        report.warn(warning);
-    }
     if args.quick {
         report.warn("--quick does not reach a steady state".to_owned());
     }
