@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use arqon_proto::wire::control_client::ControlClient;
+use arqon_proto::wire::{self, control_client::ControlClient};
+use arqon_proto::{Permission, Session};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
@@ -13,6 +14,8 @@ pub const STALE_WARNING: &str =
     "the node cannot reach a quorum; the current state is unknown, and this list may be stale";
 
 /// A connection to the control plane, and the token to send with each request.
+///
+/// Below [`arqon_proto::FORMAT_MIN`], every call that an upgrade does not need fails with `UPGRADE_UNFINISHED`.
 #[derive(Clone, Debug)]
 pub struct Control {
     client: ControlClient<FailoverChannel>,
@@ -44,6 +47,14 @@ impl Control {
         request.metadata_mut().insert("authorization", self.authorization.clone());
         request
     }
+}
+
+/// The tenant, role and permissions of the token that asked for `status`.
+#[must_use]
+pub fn caller_session(status: &wire::ClusterStatusResponse) -> Session {
+    let wire::Caller { tenant, admin, permissions } = status.caller.clone().unwrap_or_default();
+    let permissions = permissions.iter().filter_map(|text| Permission::parse(text)).collect();
+    Session { tenant, admin, permissions, ..Session::default() }
 }
 
 /// Whether the node marked a listing as possibly out of date.

@@ -9,7 +9,7 @@ use crate::{Control, counted, event_count};
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Deletion {
     topic: String,
-    /// An upper bound. `None` if a partition's leader did not respond, or the node's version cannot count them.
+    /// An upper bound. `None` if a partition's leader did not respond.
     events: Option<u64>,
 }
 
@@ -45,10 +45,8 @@ impl Deletions {
     ) -> Result<(), tonic::Status> {
         let topic = trim.topic.clone();
         let request = wire::PreviewDeletionRequest { topic, trim: Some(trim.clone()), ..Default::default() };
-        match preview(control, request).await {
-            Ok(topics) => topics.iter().for_each(|it| self.add(&it.topic, it.events)),
-            Err(status) if status.code() == tonic::Code::Unimplemented => self.add(&trim.topic, None),
-            Err(status) => return Err(status),
+        for it in preview(control, request).await? {
+            self.add(&it.topic, it.events);
         }
         Ok(())
     }
@@ -107,7 +105,7 @@ impl Deletions {
     /// the topics that a restore holds instead of the others.
     ///
     /// # Errors
-    /// The token lacks `admin:cluster`, or the node's version cannot count them.
+    /// The token lacks `admin:cluster`, or the control plane is unreachable.
     pub async fn expired(control: &mut Control, restored: bool) -> Result<Self, tonic::Status> {
         let mut deletions = Self::default();
         for it in preview(control, wire::PreviewDeletionRequest { restored, ..Default::default() }).await? {

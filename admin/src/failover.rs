@@ -5,10 +5,11 @@
 //! repeat: a frozen node may apply its copy when it resumes, and so undo the caller's next change.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use arqon_proto::FORMAT_MIN;
 use arqon_proto::wire::{self, control_client::ControlClient};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, poll_fn};
@@ -20,7 +21,7 @@ use tonic::codegen::{Service, StdError, http};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::confirmation;
+use crate::{cluster_format, confirmation};
 
 /// The time for a node to connect and check the token. It may wait 3 s for a new key from an identity provider.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,6 +40,8 @@ pub struct ControlNodes {
     channels: Vec<(String, Channel)>,
     /// The index of the node that responded last.
     current: AtomicUsize,
+    /// Whether the cluster has reported [`FORMAT_MIN`] or newer. A format is never lowered, so it is not asked again.
+    has_format_min: AtomicBool,
 }
 
 /// The outcome of [`ControlNodes::search`].
@@ -69,7 +72,7 @@ impl ControlNodes {
     }
 
     pub(crate) fn of_channels(channels: Vec<(String, Channel)>) -> Arc<Self> {
-        Arc::new(Self { channels, current: AtomicUsize::new(0) })
+        Arc::new(Self { channels, current: AtomicUsize::new(0), has_format_min: AtomicBool::new(false) })
     }
 
     /// Switches to the first node, from the current one on, that responds and accepts the token. An isolated node is
@@ -181,6 +184,9 @@ impl FailoverChannel {
     async fn forward(self, request: http::Request<Body>) -> Response {
         let (head, body) = request.into_parts();
         let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
+        if cluster_format::is_required(request.uri().path()) {
+            self.check_format().await?;
+        }
         let mut node = self.nodes.current.load(Relaxed);
         if self.nodes.channels.len() > 1 {
             if is_read(request.uri().path()) {
@@ -192,12 +198,21 @@ impl FailoverChannel {
         if is_read(request.uri().path()) || is_download(request.uri().path()) {
             return self.nodes.send(node, request).await;
         }
-        let is_of_settings = confirmation::is_expected(&request);
-        let mut response = self.change(node, request).await?;
-        if is_of_settings {
-            confirmation::check(response.headers_mut());
-        }
+        let response = self.change(node, request).await?;
+        confirmation::log(response.headers());
         Ok(response)
+    }
+
+    /// Every token may read the cluster's status, and a node serves it without a quorum.
+    async fn check_format(&self) -> Result<(), tonic::Status> {
+        if self.nodes.has_format_min.load(Relaxed) {
+            return Ok(());
+        }
+        let mut request = tonic::Request::new(wire::ClusterStatusRequest {});
+        request.metadata_mut().insert("authorization", self.authorization.clone());
+        let status = ControlClient::new(self.clone()).cluster_status(request).await?.into_inner();
+        self.nodes.has_format_min.fetch_or(status.format >= FORMAT_MIN, Relaxed);
+        cluster_format::check(&status)
     }
 
     async fn change(&self, node: usize, request: http::Request<Bytes>) -> Response {

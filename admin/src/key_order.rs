@@ -10,8 +10,7 @@ pub async fn is_switch_pending(control: &mut Control, topic: &str) -> bool {
     let described = control.client().describe_topic(request).await.map(tonic::Response::into_inner).unwrap_or_default();
     let count = described.description.map_or(0, |topic| topic.key_partition_count());
     let logged = |leader: &wire::PartitionStatus| leader.layouts.last().map_or(0, |it| it.partition_count);
-    // Older nodes report no layouts.
-    described.leaders.iter().any(|it| logged(it) > 0) && described.leaders.iter().any(|it| logged(it) < count)
+    described.leaders.iter().any(|it| logged(it) < count)
 }
 
 /// The warning for more partitions in a topic of this class, unless its keys stay. `remedy` turns `keep_key_order` on.
@@ -39,11 +38,6 @@ pub fn queue_growth_notes(queue: &str, key_count: u32, count: u32, has_limits: b
         "no job moves, and jobs with a key or an id keep to {key_count} of the {count} partitions until you run `arqon \
          topic alter {queue} --spread-keys`"
     )];
-    notes.push(
-        "until then, clients and Shields of 0.4.0 or earlier can submit and run jobs, but not read, list or back \
-                up the whole queue"
-            .to_owned(),
-    );
     if has_limits {
         notes.push(format!(
             "until then, jobs with a key or an id get {key_count}/{count} of the queue's concurrency and rate"

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use arqon_proto::{Feature, check_schema, wire};
+use arqon_proto::{check_schema, decode_text, wire};
 use serde_json::Value;
 
 use crate::{Control, Error};
@@ -22,7 +22,7 @@ pub fn read(name: &str, file: impl Read) -> Result<wire::Schema, String> {
         return Err(format!("the file exceeds the limit of {FILE_SIZE_MAX} bytes"));
     }
     let mut definition: Value =
-        serde_json::from_str(&crate::decode(&bytes)?).map_err(|error| format!("not JSON: {error}"))?;
+        serde_json::from_str(&decode_text(&bytes)?).map_err(|error| format!("not JSON: {error}"))?;
     definition.sort_all_objects();
     Ok(wire::Schema { name: name.to_owned(), definition: definition.to_string() })
 }
@@ -52,7 +52,7 @@ pub async fn in_use(control: &mut Control) -> Result<Vec<wire::Schema>, Error> {
 /// Changes the schemas of a topic, and returns its description.
 ///
 /// # Errors
-/// The control plane is unreachable, rejects the change, or is too old to know it.
+/// The control plane is unreachable or rejects the change.
 pub async fn change(
     control: &mut Control,
     topic: &str,
@@ -63,20 +63,5 @@ pub async fn change(
         schemas: Some(change),
         ..Default::default()
     });
-    let response = control.client().alter_topic(request).await?;
-    check_format(response.get_ref())?;
-    Ok(response)
-}
-
-/// Checks that the cluster of `topic` knows schemas. An older node would ignore them.
-///
-/// # Errors
-/// It does not.
-pub fn check_format(topic: &wire::TopicDescription) -> Result<(), Error> {
-    if topic.format < Feature::Schemas.format() {
-        return Err(Error::failed(
-            "UPGRADE_UNFINISHED: schemas need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`",
-        ));
-    }
-    Ok(())
+    Ok(control.client().alter_topic(request).await?)
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{TopicClass, wire};
 use arqon_sdk::{Client, NewEvent};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -85,7 +85,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             message_size_max,
             topic_id: _,
             first_partition_count: _,
-            format,
+            format: _,
             strict_retention,
             artifacts_topic: _,
             identified: _,
@@ -137,7 +137,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             require_idempotence: require_idempotence.then_some(true),
             job_ids: (job_ids > 0).then_some(job_ids),
         };
-        let strict_retention = (format >= Feature::StrictRetention.format() && !strict_retention).then_some(false);
+        let strict_retention = (!strict_retention).then_some(false);
         let schemas = (!schemas.is_empty()).then(|| schemas.into_iter().map(|it| (it.name, it.definition)).collect());
         Self {
             config,
@@ -169,7 +169,7 @@ impl TopicSettings {
         if topic.exclusive {
             settings.budget = client.budget(&topic.topic, None).await?.budget.unwrap_or_default();
         }
-        let schedules = read_schedules(client, topic.format, |name| name == topic.topic).await?;
+        let schedules = read_schedules(client, |name| name == topic.topic).await?;
         settings.schedules = Some(schedules.into_iter().map(|it| (it.name.clone(), it.into())).collect());
         Ok(settings)
     }
@@ -200,15 +200,13 @@ impl TopicSettings {
     }
 }
 
-/// The schedules of the selected topics, in a cluster of this `format`. Each has its job if the token may read its topic.
+/// The schedules of the selected topics. Each has its job if the token may read its topic.
 pub(crate) async fn read_schedules(
     client: &Client,
-    format: u32,
     is_selected: impl Fn(&str) -> bool,
 ) -> Result<Vec<wire::Schedule>, Error> {
-    let listed = if format < Feature::Schedules.format() { Vec::new() } else { client.schedules().await? };
     let mut schedules = Vec::new();
-    for schedule in listed.into_iter().filter_map(|status| status.schedule) {
+    for schedule in client.schedules().await?.into_iter().filter_map(|status| status.schedule) {
         if is_selected(&schedule.topic) {
             schedules.extend(find_schedule(client, &schedule.name).await?);
         }
@@ -232,7 +230,7 @@ impl From<wire::Schedule> for Schedule {
             cron, zone, payload, schema, headers, paused, overlap: _, catch_up: _, name: _, topic: _, since_ms: _,
         } = schedule;
         let headers = headers.into_iter().map(|header| (header.name, header.value)).collect();
-        // 0.4.0 refuses a step that is longer than its field.
+        // Exported manifests have the shortened form, and must compare as equal to the schedule.
         let cron = arqon_proto::quantity::shorten_cron_steps(&cron).unwrap_or(cron);
         Self { cron, zone, overlap, catch_up, payload, schema, headers, paused: Some(paused) }
     }

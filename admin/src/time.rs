@@ -3,6 +3,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_proto::{limits, wire};
+use time::format_description::BorrowedFormatItem;
+use time::macros::format_description;
+use time::{OffsetDateTime, parsing::Parsed};
 
 /// The largest expected difference between the clocks of two nodes. A search by time starts this much earlier.
 pub const CLOCK_SKEW_MS: u64 = limits::CLOCK_SKEW_MS_MAX;
@@ -38,6 +41,15 @@ pub fn millis(time: Duration) -> u64 {
 /// The accepted formats, for error messages.
 const FORMATS: &str = "a timestamp such as 2031-05-01T12:00:00Z, 2031-05-01 14:00+02:00 (UTC by default) or \
     @1935403200 (Unix seconds), or a duration ago such as 36h";
+/// A date with an optional time and offset, such as `2031-05-01T12:00:00+02:00`, as RFC 3339, `date` and databases write
+/// them.
+const TIMESTAMP: &[BorrowedFormatItem<'_>] = format_description!(
+    version = 2,
+    "[year]-[month]-[day]\
+     [optional [[first [T] [ ]][hour]:[minute][optional [:[second][optional [.[subsecond]]]]]]]\
+     [optional [ ]]\
+     [optional [[first [Z] [[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]]]]]"
+);
 /// Numbers from this one (September 2001) are Unix milliseconds; smaller ones are offsets.
 const TIME_MS_MIN: u64 = 1_000_000_000_000;
 
@@ -115,40 +127,12 @@ fn parse_absolute(text: &str) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(since)
 }
 
-/// Parses timestamps such as `2031-05-01T12:00:00+02:00`, as RFC 3339, `date` and databases write them.
+/// Parses a [`TIMESTAMP`], which defaults to midnight and UTC.
 fn parse_timestamp(text: &str) -> Option<SystemTime> {
-    let text = text.to_ascii_uppercase();
-    let text = text.as_str();
-    // Skip the date, whose `-` could be mistaken for the sign of a UTC offset.
-    let date_size = "2031-05-01".len();
-    let (local, offset) = match text.get(date_size..)?.rfind(['+', '-']) {
-        Some(at) => text.split_at(date_size + at),
-        None => (text, "+00:00"),
-    };
-    let local = match local.trim_end() {
-        date if date.len() == date_size => format!("{date}T00:00:00"),
-        minute if minute.trim_end_matches('Z').len() == "2031-05-01T12:00".len() => {
-            format!("{}:00", minute.trim_end_matches('Z'))
-        }
-        local => local.to_owned(),
-    };
-    let is_east = offset.starts_with('+');
-    let mut digits = offset[1..].replace(':', "");
-    if digits.len() == 2 {
-        digits.push_str("00");
-    }
-    let is_offset = digits.len() == 4 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_offset || (local.ends_with('Z') && digits != "0000") {
-        return None;
-    }
-    let hours: u64 = digits[..2].parse().ok()?;
-    let minutes: u64 = digits[2..].parse().ok()?;
-    if hours > 23 || minutes > 59 {
-        return None;
-    }
-    let offset = Duration::from_secs((hours * 60 + minutes) * 60);
-    let time = humantime::parse_rfc3339_weak(&local).ok()?;
-    if is_east { time.checked_sub(offset) } else { time.checked_add(offset) }
+    let mut parsed = Parsed::new().with_hour_24(0)?.with_offset_hour(0)?;
+    let is_complete = parsed.parse_items(text.to_ascii_uppercase().as_bytes(), TIMESTAMP).ok()?.is_empty();
+    let time = OffsetDateTime::try_from(parsed).ok()?;
+    (is_complete && time.offset().whole_hours().abs() < 24).then(|| time.into())
 }
 
 #[cfg(test)]
@@ -171,6 +155,7 @@ mod tests {
             "2031-05-01 12:00",
             "2031-05-01T14:00+02:00",
             "2031-05-01T12:00Z",
+            "2031-05-01T11:30:00-00:30",
             "@1935403200",
         ] {
             assert_eq!(parse_past_time(text), Ok(noon), "{text}");
@@ -217,6 +202,8 @@ mod tests {
             "2031-05-01T12:00:00+2",
             "2031-05-01T12:00:00+24:00",
             "2031-05-01T12:00:00Z+01:00",
+            "2031-02-30",
+            "1969-12-31",
             "9999999999years",
         ] {
             assert!(parse_past_time(invalid).unwrap_err().contains("2031-05-01T12:00:00Z"), "{invalid}");

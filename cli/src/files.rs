@@ -5,7 +5,6 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-pub(crate) use arqon_admin::decode;
 use arqon_sdk::{OutputFile, warn_if_public};
 
 use crate::Failure;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use antidote::Mutex;
 use arqon_admin::{Control, Progress, trace::EventPosition};
-use arqon_proto::{Need, Permission, Session, wire};
+use arqon_proto::{Need, wire};
 use arqon_sdk::Client;
 use bytes::Bytes;
 use serde_json::Value;
@@ -181,11 +181,8 @@ impl Call {
     /// The Spine authorizes every change. A command that reads first, or may find nothing to change, calls this to be
     /// refused at once.
     pub(crate) async fn require(&self, need: Need<'_>) -> Result<(), Error> {
-        let Some(caller) = control!(self, cluster_status, wire::ClusterStatusRequest {}).await?.caller else {
-            return Ok(());
-        };
-        let permissions = caller.permissions.iter().filter_map(|text| Permission::parse(text)).collect();
-        if need.is_met_by(&Session { admin: caller.admin, permissions, ..Session::default() }) {
+        let status = control!(self, cluster_status, wire::ClusterStatusRequest {}).await?;
+        if need.is_met_by(&arqon_admin::caller_session(&status)) {
             return Ok(());
         }
         Err(Error::with_code("AUTHORIZATION_DENIED", need.refusal(need.topic())))

@@ -103,9 +103,9 @@ impl Route {
     async fn read_members(&self, body: axum::body::Body, parameters: &mut Parameters) -> Result<(), Error> {
         let body = body::read(body, None).await?;
         let Some(known) = self.operation.members.as_ref().filter(|_| !body.is_empty()) else { return Ok(()) };
-        let members: Map<String, Value> =
-            serde_json::from_slice(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body))
-                .map_err(|error| Error::invalid("body", format_args!("expected a JSON object: {error}")))?;
+        let text = arqon_proto::decode_text(&body).map_err(|problem| Error::invalid("body", problem))?;
+        let members: Map<String, Value> = serde_json::from_str(&text)
+            .map_err(|error| Error::invalid("body", format_args!("expected a JSON object: {error}")))?;
         members.into_iter().try_for_each(|(name, value)| parameters.add(&name, value, known))
     }
 }

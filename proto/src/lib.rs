@@ -32,6 +32,8 @@ pub mod platform;
 #[cfg(feature = "server")]
 pub mod quantity;
 mod releases;
+#[cfg(feature = "server")]
+mod text;
 mod topics;
 mod transport;
 pub mod wire;
@@ -68,7 +70,7 @@ pub use batches::stamp::{
 };
 pub use batches::timestamps::{BatchTimestamps, NO_TIMESTAMP};
 pub use error::{DecodeError, POLICY_TIME_FIELD, code_name};
-pub use format::{FORMAT_MIN, FORMAT_NEWEST, Feature, aliases::*};
+pub use format::{FORMAT_MIN, FORMAT_NEWEST, Feature};
 pub use ids::{GroupId, NodeId, Offset, PartitionId, RaftIndex, ReplicaId, Term, partition_of};
 pub use jobs::artifact::{
     ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, ARTIFACT_SEAL_SCHEMA, ARTIFACTS_HEADER, ArtifactName,
@@ -96,6 +98,8 @@ pub use jobs::watches::{Watch, WatchTicket, Watches};
 pub use jobs::work_request_id::{RetryLayer, WorkRequestId};
 #[cfg(feature = "control")]
 pub use releases::lifecycle;
+#[cfg(feature = "server")]
+pub use text::decode_text;
 pub use topics::growth::{is_fence_closed, spread_count_blocker};
 #[cfg(feature = "control")]
 pub use topics::kafka;

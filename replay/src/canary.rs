@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use arqon_admin::{Control, Error, Progress, ProgressFn};
-use arqon_proto::Feature;
 use arqon_proto::wire::{self, AttemptCounts, Canary, CanaryPhase, OutcomeCounts, WorkerPool};
 use serde_json::{Value, json};
 
@@ -72,17 +71,6 @@ pub(super) async fn change(
     promotion: wire::Promotion,
     request: wire::ChangeCanaryRequest,
 ) -> Result<Canary, Error> {
-    if request.score.is_some() {
-        // An older node would ignore the score.
-        let describe = control.request(wire::DescribeTopic { topic: promotion.topic.clone() });
-        let topic = control.client().describe_topic(describe).await?.into_inner().description.unwrap_or_default();
-        if topic.format < Feature::CanaryOutcomes.format() {
-            return Err(Error::failed(
-                "UPGRADE_UNFINISHED: a canary's score needs a newer cluster; upgrade its nodes and run `arqon cluster \
-                 finish-upgrade`",
-            ));
-        }
-    }
     let request = control.request(wire::ChangeCanaryRequest { promotion: Some(promotion), ..request });
     Ok(control.client().change_canary(request).await?.into_inner())
 }
@@ -139,12 +127,9 @@ pub(crate) fn evidence_warnings(canary: &Canary) -> Vec<String> {
     } else if old_jobs == 0 {
         warnings.push("the version that the canary replaces has run no job to compare with".to_owned());
     }
-    match outcomes(canary) {
-        None => warnings.push("the cluster's format is too old to judge the steps that jobs hand over to".to_owned()),
-        Some([_, OutcomeCounts { open, unknown, .. }]) if open + unknown > 0 => {
-            warnings.push(format!("of the canary's handovers, {open} are still open and {unknown} unknown"));
-        }
-        Some(_) => {}
+    let [_, OutcomeCounts { open, unknown, .. }] = outcomes(canary).unwrap_or_default();
+    if open + unknown > 0 {
+        warnings.push(format!("of the canary's handovers, {open} are still open and {unknown} unknown"));
     }
     warnings
 }

@@ -204,7 +204,7 @@ pub(super) async fn submit(
 }
 
 /// Why the server would refuse the promotion for lack of an approval, so that no manifest is recorded for it. `None` also if
-/// the approvals cannot be listed, as on an older cluster; the server decides then.
+/// the approvals cannot be listed; the server decides then.
 async fn missing_approval(control: &mut Control, replay: &Replay) -> Option<String> {
     let listed = list_versions(control, "").await.ok().filter(|listed| listed.require_approval)?;
     let approved = listed.versions.iter().filter(|record| record.stage() == wire::Stage::Production);

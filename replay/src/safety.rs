@@ -15,9 +15,9 @@ pub(crate) fn running(operators: &[OperatorStatus]) -> impl Iterator<Item = &Ope
     operators.iter().filter(|status| status.live).filter_map(|status| status.registration.as_ref())
 }
 
-/// The Python tasks among these workers that have not declared `replay_safe`. The SDK 0.5.0 reports only `False`.
+/// The Python tasks among these workers that have not declared `replay_safe`.
 pub(crate) fn undeclared<'a>(workers: impl Iterator<Item = &'a OperatorRegistration>) -> Vec<&'a str> {
-    let tasks = workers.filter(|it| !it.task_options.is_empty() || !it.app_topics.is_empty());
+    let tasks = workers.filter(|it| !it.task_options.is_empty());
     let undeclared = tasks.filter(|it| !is_unsafe(it) && it.task_options.iter().all(|name| name != "replay_safe"));
     Vec::from_iter(BTreeSet::from_iter(undeclared.map(|it| it.operator_type.as_str())))
 }

@@ -43,7 +43,8 @@ impl Replay {
     }
 }
 
-/// As [`Replay::skipped`]. If the cluster has no count, as before format 14, evaluates the filter on the whole range.
+/// As [`Replay::skipped`]. If the cluster has no count, as for a replay that was started before format 14, evaluates
+/// the filter on the whole range.
 ///
 /// # Errors
 /// The jobs cannot be read.

@@ -21,9 +21,9 @@ pub fn read_tokens(path: &Path) -> Result<Vec<String>, FileError> {
     if read.map_err(|error| File::Token.error(path, error))? > FILE_SIZE_MAX {
         return invalid(format!("is not a token: it exceeds the limit of {FILE_SIZE_MAX} bytes"));
     }
-    let text = String::from_utf8_lossy(&bytes);
+    let text = arqon_proto::decode_text(&bytes).map_err(|problem| File::Token.error(path, problem))?;
     let mut tokens = Vec::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() {
             continue;
         }

@@ -42,7 +42,7 @@ pub async fn export(
         progress(Progress::Warning(format!("schedules are not exported: {denied}")));
     }
     // No cluster could create the artifacts topic of a deleted queue. Only an administrator sees all queues.
-    if only.is_empty() && tenant.session.as_ref().is_some_and(|session| session.admin) {
+    if only.is_empty() && tenant.session.admin {
         for (name, Topic { config, .. }) in tenant.objects.topics.clone() {
             if !config.artifacts_of.is_empty() && !tenant.objects.topics.contains_key(&config.artifacts_of) {
                 progress(Progress::Warning(format!("topic {name} is not exported, because its queue was deleted")));
@@ -51,7 +51,7 @@ pub async fn export(
         }
     }
     let contents = contents(control, &tenant, only).await?;
-    if only.is_empty() && tenant.session.is_some_and(|session| !session.admin) {
+    if only.is_empty() && !tenant.session.admin {
         progress(Progress::Warning("only the topics and circuits that the token may read are exported".to_owned()));
     }
     Ok((tenant.name, contents))

@@ -10,7 +10,7 @@ mod topics;
 use std::collections::{BTreeMap, VecDeque};
 
 use arqon_proto::wire::metadata_command::Command;
-use arqon_proto::{Feature, QuotaKind, wire};
+use arqon_proto::{QuotaKind, wire};
 
 use super::objects::{Id, Kind, Objects, TENANT_TOPICS, Topic};
 use super::read::Files;
@@ -196,11 +196,11 @@ fn check_access(files: &Files, tenant: &Tenant) -> Result<(), Error> {
             return Err(files.failure(&id, "", format_args!("cannot compare it with the cluster: {denied}")));
         }
     }
-    match (files.objects.quota.as_ref().map(|quota| &quota.tenant), &tenant.session) {
-        (Some(named), Some(session)) if !named.is_empty() && *named != session.tenant => {
+    match files.objects.quota.as_ref().map(|quota| &quota.tenant) {
+        Some(named) if !named.is_empty() && *named != tenant.name => {
             let problem = format!(
                 "the files are for tenant {named:?}, but the token is for {:?}; use another token, or change the name",
-                session.tenant
+                tenant.name
             );
             Err(files.failure(&Id::new(Kind::Quota, ""), "", problem))
         }
@@ -257,18 +257,14 @@ impl Planner<'_> {
             }
             _ => self.files.failure(&step.id, field, problem),
         };
-        if let Some(session) = &self.tenant.session
-            && let Some(need) = step.action.needs().into_iter().find(|need| !need.is_met_by(session))
-        {
+        if let Some(need) = step.action.needs().into_iter().find(|need| !need.is_met_by(&self.tenant.session)) {
             let field = step.differences().next().map_or("", |(path, ..)| path);
             let problem = format!("AUTHORIZATION_DENIED: {}; use a token that does", need.refusal(need.topic()));
             return Err(failure(field, problem));
         }
         // An approval depends on the quota and on bindings. If the token cannot read them, only the cluster can check.
         let is_known = step.id.kind != Kind::Operator || self.tenant.denied.keys().all(|kind| *kind == Kind::Schedule);
-        // In earlier formats, only a queue that was found empty gets a step that adds partitions.
-        let is_empty = self.tenant.cluster.format < Feature::QueueGrowth.format();
-        if let Some(command) = step.action.command(&self.tenant.name, is_empty).filter(|_| is_known) {
+        if let Some(command) = step.action.command(&self.tenant.name, false).filter(|_| is_known) {
             let warnings = self.dry_run.apply(command).map_err(|(field, problem)| failure(&field, problem))?;
             self.plan.warnings.extend(warnings.iter().map(|warning| format!("{}: {warning}", step.id)));
         }

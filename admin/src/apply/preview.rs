@@ -37,9 +37,7 @@ pub async fn preview_alter(
     // The quota is checked apart, because its refusal has another error code.
     let mut dry_run = start(&wire::MetadataState { quotas: Vec::new(), ..state.clone() })?;
     let action = Action::AlterTopic(request.clone());
-    if let Some(session) = &tenant.session
-        && let Some(need) = action.needs().into_iter().find(|need| !need.is_met_by(session))
-    {
+    if let Some(need) = action.needs().into_iter().find(|need| !need.is_met_by(&tenant.session)) {
         return Err(Error::failed(format!("AUTHORIZATION_DENIED: {}", need.refusal(need.topic()))));
     }
     if let Some(command) = action.command(&tenant.name, is_empty) {

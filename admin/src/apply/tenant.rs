@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use arqon_proto::{Need, Permission, Session, wire};
+use arqon_proto::{Need, Session, wire};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 
@@ -18,10 +18,9 @@ const LEADERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A tenant, as far as the token may see it.
 #[derive(Debug, Default)]
 pub struct Tenant {
-    /// `unknown` if the node is too old to report it.
     pub name: String,
-    /// What the token grants; absent if the node is too old to report it.
-    pub session: Option<Session>,
+    /// What the token grants.
+    pub session: Session,
     pub cluster: wire::ClusterStatusResponse,
     /// Policies are without their modules.
     pub objects: Objects,
@@ -51,14 +50,8 @@ impl Tenant {
     pub async fn without_objects(control: &mut Control) -> Result<Self, Error> {
         let request = control.request(wire::ClusterStatusRequest {});
         let cluster = control.client().cluster_status(request).await?.into_inner();
-        let session = cluster.caller.as_ref().map(|caller| Session {
-            tenant: caller.tenant.clone(),
-            admin: caller.admin,
-            permissions: caller.permissions.iter().filter_map(|text| Permission::parse(text)).collect(),
-            ..Default::default()
-        });
-        let name = session.as_ref().map_or("unknown", |session| &session.tenant).to_owned();
-        Ok(Self { name, session, cluster, ..Self::default() })
+        let session = crate::caller_session(&cluster);
+        Ok(Self { name: session.tenant.clone(), session, cluster, ..Self::default() })
     }
 
     /// Reads the topics, without their budgets.
@@ -132,7 +125,7 @@ impl Tenant {
         let problem = match connector.client().await {
             Ok(client) if client.welcome().await?.node != 0 => {
                 let is_known = |topic: &str| self.objects.topics.contains_key(topic);
-                self.schedules = read_schedules(&client, self.cluster.format, is_known).await?;
+                self.schedules = read_schedules(&client, is_known).await?;
                 return Ok(());
             }
             Ok(_) => Error::failed("a Shield does not manage schedules or queue settings"),
@@ -145,7 +138,7 @@ impl Tenant {
     /// # Errors
     /// The cluster has withheld the payload and headers of the schedule.
     pub fn check_readable(&self, schedule: &wire::Schedule) -> Result<(), Error> {
-        if self.session.as_ref().is_some_and(|session| Need::Read(&schedule.topic).is_met_by(session)) {
+        if Need::Read(&schedule.topic).is_met_by(&self.session) {
             return Ok(());
         }
         Err(Error::failed(format!(
@@ -154,14 +147,13 @@ impl Tenant {
         )))
     }
 
-    /// The listing, or an empty one if the token may not read it or the node is too old to have such objects.
+    /// The listing, or an empty one if the token may not read it.
     fn listing<T: Default>(&mut self, kinds: &[Kind], response: Result<Response<T>, Status>) -> Result<T, Error> {
         match response {
             Ok(response) if crate::is_stale(&response) => {
                 Err(Error::failed("the node cannot reach a quorum, so the current state is unknown; retry later"))
             }
             Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => Ok(T::default()),
             Err(status) if status.code() == Code::PermissionDenied => {
                 let failure = Error::from(status);
                 self.denied.extend(kinds.iter().map(|kind| (*kind, failure.clone())));

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use arqon_proto::{AFTER_HEADER, Batch, DecodeError, TopicClass, named_artifacts, records};
+use arqon_proto::{Batch, DecodeError, TopicClass, named_artifacts, records};
 use arqon_sdk::Client;
 use tokio::task::block_in_place;
 
 use super::artifacts::Downloads;
 use super::existing::{self, Damaged, Verification, sync_dir};
-use super::manifest::{Manifest, Partition, VERSION_WITH_REFERENCES, partition_dir_name};
+use super::manifest::{Manifest, Partition, partition_dir_name};
 use super::segment::{Writer, batches};
 use super::topic::TopicClient;
 use crate::settings::TopicSettings;
@@ -63,7 +63,6 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     let welcome = client.welcome().await?;
     let _lock = existing::lock(dir)?;
     let mut manifest = existing::open(dir, &topic, &welcome)?;
-    let was_older = manifest.finished && manifest.version < VERSION_WITH_REFERENCES;
     manifest.update(&topic, &welcome);
     let settings = TopicSettings::read(client, &topic).await?;
     if settings.schedules.is_some() {
@@ -102,14 +101,7 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     // From here on, the manifest identifies this topic and the current state of its partitions.
     manifest.record_topic_identity(&topic);
     for (partition, &span) in (0..).zip(&spans).filter(|_| topic.class == TopicClass::Jobs.name()) {
-        match source.cancelled(partition, span).await? {
-            Some(offsets) => manifest.add_cancelled(partition, offsets),
-            None => progress(Progress::Warning(format!(
-                "the server of {} is too old to list cancelled jobs, so a restore would run them; back up again \
-                 after the upgrade",
-                source.location(partition)
-            ))),
-        }
+        manifest.add_cancelled(partition, source.cancelled(partition, span).await?);
     }
     manifest.store(dir)?;
     progress(Progress::Copying { events: missing });
@@ -125,7 +117,7 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     for damaged in &damaged {
         run.rewrite_segment(damaged).await?;
     }
-    // The artifacts of earlier runs may be damaged, or an older binary may have left them out.
+    // The artifacts of earlier runs may be damaged, and a backup that began before version 5 lacks them.
     if topic.class != TopicClass::Events.name() || !run.manifest.artifacts.is_empty() {
         for batch in batches(dir, &run.manifest.segments().cloned().collect::<Vec<_>>()) {
             run.save_references(&batch?).await?;
@@ -137,11 +129,6 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     run.manifest.finished = true;
     run.manifest.store(dir)?;
     progress(Progress::PhaseFinished);
-    if was_older && run.manifest.version >= VERSION_WITH_REFERENCES {
-        let warning = "the backup now has format version 5, to hold the topic's settings, artifacts or joins; use arqon \
-                       0.4.0 or later to restore or continue it, also on an older cluster";
-        progress(Progress::Warning(warning.to_owned()));
-    }
     run.downloads.lost.retain(|name| !run.manifest.artifacts.contains(&name.sha256()));
     if let Some(name) = run.downloads.lost.iter().next() {
         let count = run.downloads.lost.len();
@@ -242,9 +229,6 @@ impl Run<'_> {
         let mut names = Vec::new();
         let read = records::<DecodeError>(batch, |_, record| {
             names.extend(named_artifacts(record.headers()).unwrap_or_default());
-            if !names.is_empty() || record.header(AFTER_HEADER).is_some() {
-                self.manifest.version = VERSION_WITH_REFERENCES;
-            }
             Ok(())
         });
         read.map_err(Error::failed)?;

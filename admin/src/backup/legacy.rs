@@ -1,5 +1,5 @@
-//! Older manifests. Up to version 4, a few settings are top-level fields. Versions 1 and 2 have one file per partition,
-//! and can be restored but not extended.
+//! Reads manifests of versions 1 to 4, in which a few settings are top-level fields. Versions 1 and 2 have one file per
+//! partition, and can be restored but not extended.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use super::manifest::{Manifest, Partition, Segment};
 use crate::settings::TopicSettings;
 
 pub(super) const VERSION_MIN: u32 = 1;
-const ONE_FILE_VERSION_MAX: u32 = 2;
+pub(super) const ONE_FILE_VERSION_MAX: u32 = 2;
 const TOP_LEVEL_SETTINGS: [&str; 7] =
     ["class", "retention_ms", "retention_bytes", "attempts_max", "replication", "results_topic", "exclusive"];
 
@@ -46,33 +46,13 @@ pub(super) fn parse(text: &str, version: u32) -> Result<Manifest, String> {
     serde_json::from_value(fields).map_err(invalid)
 }
 
-/// Whether version 4 can store these settings without loss.
-pub(super) fn can_store(settings: &TopicSettings) -> bool {
-    let mut fields = json!({ "settings": settings });
-    flatten_settings(&mut fields);
-    nest_settings(&mut fields);
-    fields["settings"] == json!(settings)
-}
-
-pub(super) fn flatten_settings(fields: &mut Value) {
-    let config = remove(fields, "settings").unwrap_or_default()["config"].take();
-    // Binaries without exclusive queues reject that field, so it is written only when true.
-    for name in TOP_LEVEL_SETTINGS.into_iter().filter(|name| config[name] != false) {
-        fields[name] = config[name].clone();
-    }
-}
-
 fn nest_settings(fields: &mut Value) {
     fields["settings"] = json!(TopicSettings { keeps_unworked: true, ..Default::default() });
     for name in TOP_LEVEL_SETTINGS {
-        if let Some(value) = remove(fields, name) {
+        if let Some(value) = fields.as_object_mut().and_then(|fields| fields.remove(name)) {
             fields["settings"]["config"][name] = value;
         }
     }
-}
-
-fn remove(fields: &mut Value, name: &str) -> Option<Value> {
-    fields.as_object_mut()?.remove(name)
 }
 
 impl PartitionFile {

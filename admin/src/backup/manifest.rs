@@ -17,7 +17,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{TopicClass, wire};
 use arqon_sdk::OutputFile;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -28,12 +28,9 @@ use crate::settings::TopicSettings;
 
 pub(super) const MANIFEST_NAME: &str = "manifest.json";
 const FORMAT: &str = "arqonbus-topic-backup";
-/// Has all settings, and promises that artifacts and joins are restored. It is written only for a topic that needs it,
-/// so older binaries can still restore any other.
-pub(super) const VERSION_WITH_REFERENCES: u32 = 5;
-const VERSION: u32 = 4;
-/// The format version without a topic ID. It is still written for clusters that report no topic IDs.
-const VERSION_WITHOUT_TOPIC_ID: u32 = 3;
+/// The version that is written. Unlike earlier ones, it has all settings and promises that artifacts and joins are
+/// restored.
+pub(super) const VERSION: u32 = 5;
 /// A manifest takes about 400 bytes per segment, so this allows for tens of terabytes.
 const MANIFEST_SIZE_MAX: u64 = 256 << 20;
 
@@ -49,7 +46,7 @@ pub(super) struct Manifest {
     pub cluster: String,
     pub tenant: String,
     pub topic: String,
-    /// In hexadecimal. A re-created topic has a different ID. Absent until a cluster has reported one.
+    /// In hexadecimal. A re-created topic has a different ID. Absent up to version 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub topic_id: String,
     /// Without the topic's name and its number of partitions.
@@ -74,8 +71,7 @@ pub struct Partition {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub recoveries: u32,
     pub segments: Vec<Segment>,
-    /// The offsets of the jobs that were cancelled at the start of the last run. An older binary, which would run them,
-    /// rejects a manifest with this field.
+    /// The offsets of the jobs that were cancelled at the start of the last run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cancelled: BTreeSet<u64>,
     /// During a restore: the offsets of the jobs that must not run, because they may have fired.
@@ -160,7 +156,7 @@ impl Manifest {
     pub(super) fn new(topic: &wire::TopicDescription, welcome: &wire::Welcome) -> Self {
         let mut manifest = Self {
             format: FORMAT.to_owned(),
-            version: VERSION_WITHOUT_TOPIC_ID,
+            version: VERSION,
             id: Uuid::new_v4().to_string(),
             cluster: String::new(),
             tenant: welcome.tenant.clone(),
@@ -176,8 +172,9 @@ impl Manifest {
         manifest
     }
 
-    /// Copies the topic's current settings, and adds its new partitions.
+    /// Copies the topic's current settings, adds its new partitions, and converts the manifest to the current version.
     pub(super) fn update(&mut self, topic: &wire::TopicDescription, welcome: &wire::Welcome) {
+        self.version = VERSION;
         if self.cluster.is_empty() {
             self.cluster.clone_from(&welcome.cluster);
         }
@@ -185,10 +182,10 @@ impl Manifest {
         let budget = self.settings.budget;
         let schedules = self.settings.schedules.take();
         self.set_settings(TopicSettings { budget, schedules, ..topic.clone().into() });
-        let may_grow_in_use = topic.class == TopicClass::Jobs.name() && topic.format >= Feature::QueueGrowth.format();
+        let is_queue = topic.class == TopicClass::Jobs.name();
         let has_grown =
             topic.growth.is_some() || (1..topic.partitions.len() as u32).contains(&topic.first_partition_count);
-        self.key_partitions = (may_grow_in_use && has_grown).then(|| topic.key_partition_count());
+        self.key_partitions = (is_queue && has_grown).then(|| topic.key_partition_count());
         let known = self.partitions.len();
         let added = (0..).take(topic.partitions.len()).skip(known);
         self.partitions.extend(added.map(|partition| Partition { partition, ..Partition::default() }));
@@ -199,27 +196,12 @@ impl Manifest {
         settings.strict_retention = None;
         settings.keeps_unworked |= settings.config.class != TopicClass::Jobs.name();
         settings.schedules.take_if(|schedules| schedules.is_empty());
-        if !legacy::can_store(&settings) {
-            self.version = VERSION_WITH_REFERENCES;
-        }
         self.settings = settings;
     }
 
-    /// The text of `manifest.json`.
-    pub(super) fn to_json(&self) -> String {
-        let mut fields = serde_json::json!(self);
-        if self.version < VERSION_WITH_REFERENCES {
-            legacy::flatten_settings(&mut fields);
-        }
-        format!("{fields:#}")
-    }
-
-    /// Records the topic's ID, if the cluster reports one, and its recovery counts. See [`Manifest::id_matches`].
+    /// Records the topic's ID and its recovery counts. See [`Manifest::id_matches`].
     pub(super) fn record_topic_identity(&mut self, topic: &wire::TopicDescription) {
-        if !topic.topic_id.is_empty() {
-            self.topic_id = hex::encode(&topic.topic_id);
-            self.version = self.version.max(VERSION);
-        }
+        self.topic_id = hex::encode(&topic.topic_id);
         for (partition, now) in self.partitions.iter_mut().zip(&topic.partitions) {
             partition.recoveries = now.recoveries;
         }
@@ -230,9 +212,9 @@ impl Manifest {
         self.partitions[partition as usize].cancelled.extend(offsets);
     }
 
-    /// Whether `topic` can be the one that was backed up. It is not if both IDs are known and differ.
+    /// Whether `topic` can be the one that was backed up. A manifest without an ID matches any.
     pub(super) fn id_matches(&self, topic: &wire::TopicDescription) -> bool {
-        self.topic_id.is_empty() || topic.topic_id.is_empty() || self.topic_id == hex::encode(&topic.topic_id)
+        self.topic_id.is_empty() || self.topic_id == hex::encode(&topic.topic_id)
     }
 
     /// Whether the topic name, tenant and cluster match. An unknown cluster name matches any.
@@ -243,7 +225,7 @@ impl Manifest {
 
     /// Whether it is in a legacy format, with one file per partition.
     pub(super) fn is_legacy(&self) -> bool {
-        self.version < VERSION_WITHOUT_TOPIC_ID
+        self.version <= legacy::ONE_FILE_VERSION_MAX
     }
 
     pub(super) fn segments(&self) -> impl Iterator<Item = &Segment> {
@@ -273,7 +255,7 @@ impl Manifest {
     /// The directory cannot be written.
     pub(super) fn store(&self, dir: &Path) -> Result<(), Error> {
         let path = dir.join(MANIFEST_NAME);
-        let text = self.to_json();
+        let text = format!("{:#}", serde_json::json!(self));
         let stored = OutputFile::create_exclusive(&path).and_then(|file| file.commit_with(text.as_bytes()));
         stored.map_err(|error| Error::failed(error).at(path.display()))
     }
@@ -301,10 +283,10 @@ impl Manifest {
         let Version { format, version } =
             serde_json::from_str(&text).map_err(|error| failed(format!("not a backup manifest: {error}")))?;
         let parsed = match version {
-            VERSION_WITH_REFERENCES if format == FORMAT => {
+            VERSION if format == FORMAT => {
                 serde_json::from_str::<Self>(&text).map_err(|error| format!("invalid for version {version}: {error}"))
             }
-            legacy::VERSION_MIN..=VERSION if format == FORMAT => legacy::parse(&text, version),
+            legacy::VERSION_MIN..VERSION if format == FORMAT => legacy::parse(&text, version),
             _ => Err(format!("format {format:?} version {version} is not supported by this version of ArqonBus")),
         };
         let checked = parsed.and_then(|manifest| manifest.check().map(|()| manifest));
@@ -429,24 +411,17 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_matched_by_id_once_the_cluster_reports_one() {
+    fn a_topic_is_matched_by_id_once_the_manifest_has_one() {
         let folder = tempfile::tempdir().unwrap();
         let with_id = |id: &'static [u8]| wire::TopicDescription { topic_id: id.into(), ..topic(1) };
-        let mut by_name = manifest(Vec::new());
-        by_name.record_topic_identity(&topic(1));
-        assert_eq!(by_name.version, VERSION_WITHOUT_TOPIC_ID, "older binaries can still continue it");
+        let by_name = manifest(Vec::new());
         assert!(by_name.id_matches(&with_id(b"first")));
         by_name.store(folder.path()).unwrap();
         let mut known = Manifest::read(folder.path()).unwrap().unwrap();
         known.record_topic_identity(&with_id(b"first"));
         known.store(folder.path()).unwrap();
         let known = Manifest::read(folder.path()).unwrap().unwrap();
-        assert_eq!(known.version, VERSION);
-        assert!(
-            known.id_matches(&with_id(b"first"))
-                && known.id_matches(&topic(1))
-                && !known.id_matches(&with_id(b"other"))
-        );
+        assert!(known.id_matches(&with_id(b"first")) && !known.id_matches(&with_id(b"other")));
     }
 
     #[test]

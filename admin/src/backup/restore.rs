@@ -27,7 +27,7 @@ use self::references::{References, header};
 use self::restored::Restored;
 use self::writer::{PartitionWriter, Piece, pieces};
 use super::artifacts;
-use super::manifest::{Manifest, Partition, VERSION_WITH_REFERENCES};
+use super::manifest::{Manifest, Partition, VERSION};
 use super::segment::{batches, verify};
 use crate::settings::{Schedule, TopicSettings};
 use crate::{Control, Error, Progress, ProgressFn};
@@ -318,7 +318,7 @@ impl Restore {
         if let Some(first) = first {
             let problem = format!("cannot restore {count} of the jobs in full: {first}");
             let effect = "such jobs lose their attached artifacts, or expire if they lack their payload or joined jobs";
-            if self.manifest.version >= VERSION_WITH_REFERENCES && !self.options.allow_missing {
+            if self.manifest.version >= VERSION && !self.options.allow_missing {
                 return Err(Error::failed(format!("{problem}; with --allow-missing, {effect}")));
             }
             progress(Progress::Warning(format!("{problem}; {effect}")));
@@ -534,7 +534,7 @@ mod tests {
             ..Default::default()
         };
         let saved = Manifest { finished: true, ..Manifest::new(&topic, &wire::Welcome::default()) };
-        let saved = read(&saved.to_json()).unwrap();
+        let saved = read(&serde_json::json!(saved).to_string()).unwrap();
         let config = topic_config(&saved, "b.jobs", None);
         assert_eq!((config.replication, config.results_topic.as_str()), (2, "all.results"));
         assert_eq!((config.retention_ms, config.retention_bytes, config.attempts_max), (1_000, 7, 4));
@@ -549,16 +549,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_manifest_of_an_exclusive_queue_has_a_field_that_older_versions_reject() {
-        let text = |exclusive| {
-            let topic = "a.jobs".into();
-            let partitions = vec![wire::PartitionDescription::default()];
-            let topic = wire::TopicDescription { topic, partitions, exclusive, ..Default::default() };
-            let manifest = Manifest { finished: true, ..Manifest::new(&topic, &wire::Welcome::default()) };
-            manifest.to_json()
-        };
-        assert!(!text(false).contains("exclusive"));
-        let saved = read(&text(true)).unwrap();
+    fn only_a_queue_is_restored_as_exclusive() {
+        let topic = wire::TopicDescription { topic: "a.jobs".into(), exclusive: true, ..Default::default() };
+        let saved = Manifest::new(&topic, &wire::Welcome::default());
         assert_eq!(["b.jobs", "b.events"].map(|name| topic_config(&saved, name, None).exclusive), [true, false]);
     }
 

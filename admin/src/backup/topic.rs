@@ -53,8 +53,8 @@ impl<'a> TopicClient<'a> {
         }
     }
 
-    /// The offsets from `start` to `end` of cancelled jobs; `None` if the server cannot list them.
-    pub(super) async fn cancelled(&self, partition: u32, (start, end): (u64, u64)) -> Result<Option<Vec<u64>>, Error> {
+    /// The offsets from `start` to `end` of cancelled jobs.
+    pub(super) async fn cancelled(&self, partition: u32, (start, end): (u64, u64)) -> Result<Vec<u64>, Error> {
         let mut all = Vec::new();
         let mut offset = start;
         while offset < end {
@@ -74,11 +74,11 @@ impl<'a> TopicClient<'a> {
             else {
                 return Err(Error::failed("unexpected response to DescribeJob").at(self.location(partition)));
             };
-            let Some(page) = job.cancelled_jobs else { return Ok(None) };
+            let page = job.cancelled_jobs.unwrap_or_default();
             offset = page.offsets.last().map_or(end, |last| last + 1);
             all.extend(page.offsets.into_iter().filter(|offset| *offset < end));
         }
-        Ok(Some(all))
+        Ok(all)
     }
 
     /// Cancels the job at `offset`, unless it has already finished.

@@ -75,12 +75,6 @@ impl Change<'_> {
     }
 }
 
-/// An edge that the server has returned with other job options. An older one drops those that it does not know.
-fn with_ignored_options<'a>(sent: &'a [EdgeSpec], response: &ApplyCircuitResponse) -> Option<&'a EdgeSpec> {
-    let returned = response.circuit.as_ref().map_or(&[][..], |circuit| &circuit.edges);
-    sent.iter().find(|sent| returned.iter().any(|edge| edge.name == sent.name && edge.job != sent.job))
-}
-
 /// A change to one circuit that the server has validated.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -106,12 +100,6 @@ impl Plan {
         let dry_run_request = ApplyCircuitRequest { dry_run: true, earlier, ..request.clone() };
         let dry_run_request = control.request(dry_run_request);
         let response = control.client().apply_circuit(dry_run_request).await?.into_inner();
-        if let Some(edge) = with_ignored_options(&request.edges, &response) {
-            return Err(Status::failed_precondition(format!(
-                "the server is too old for job options on edge {:?}; upgrade the cluster",
-                edge.name
-            )));
-        }
         Ok(Self::from_response(request, response))
     }
 
@@ -211,20 +199,6 @@ mod tests {
     fn an_edge_with_new_topics_restarts() {
         let text = lines(&[edge("one", "b", "")], &[edge("one", "c", "")]);
         assert!(text.contains("- to: b") && text.contains("+ to: c") && text.contains("restarts from"), "{text}");
-    }
-
-    #[test]
-    fn job_options_that_an_older_server_drops_are_noticed() {
-        use arqon_proto::wire::EdgeJobOptions;
-        let needing = |needs: &str| EdgeSpec {
-            job: Some(EdgeJobOptions { needs: needs.into(), ..Default::default() }),
-            ..edge("one", "b", "")
-        };
-        let is_noticed = |returned| {
-            let circuit = Some(Circuit { edges: vec![returned], ..Default::default() });
-            with_ignored_options(&[needing("gpu")], &ApplyCircuitResponse { circuit, ..Default::default() }).is_some()
-        };
-        assert_eq!([needing("gpu"), needing(""), edge("one", "b", "")].map(is_noticed), [false, true, true]);
     }
 
     #[test]

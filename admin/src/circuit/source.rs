@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::path::Path;
 
 use crate::Error;
-use crate::text::decode;
 
 /// Far more than a hundred edges need.
 pub const SIZE_MAX: usize = 4 << 20;
@@ -56,7 +55,7 @@ impl Source {
         if bytes.len() > SIZE_MAX {
             return Err(Error::failed(format!("the file exceeds the limit of {SIZE_MAX} bytes")).at(name));
         }
-        let text = decode(&bytes).map_err(|problem| Error::failed(problem).at(&name))?;
+        let text = arqon_proto::decode_text(&bytes).map_err(|problem| Error::failed(problem).at(&name))?.into_owned();
         Ok(Self { name, text, lines_before: 0 })
     }
 

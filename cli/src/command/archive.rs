@@ -57,17 +57,7 @@ pub async fn archive(command: ArchiveCommand) -> Result<(), Failure> {
 
 async fn fetch_status(control: &mut Control) -> Result<wire::ArchiveStatusResponse, Failure> {
     let request = control.request(wire::ArchiveStatusRequest {});
-    Ok(control.client().archive_status(request).await.map_err(unsupported)?.into_inner())
-}
-
-/// Explains the response of a node from before archives.
-pub(super) fn unsupported(status: tonic::Status) -> Failure {
-    match status.code() {
-        tonic::Code::Unimplemented => {
-            Failure::failed("UPGRADE_UNFINISHED: the node's version has no archive or cluster backups")
-        }
-        _ => status.into(),
-    }
+    Ok(control.client().archive_status(request).await?.into_inner())
 }
 
 async fn disable(args: DisableArgs) -> Result<(), Failure> {

@@ -221,7 +221,7 @@ fn spinner() -> ProgressBar {
 }
 
 /// The cluster status before a change, to tell whether the change has any effect. `None` if it cannot be read.
-pub(super) async fn status_before(control: &mut Control) -> Option<wire::ClusterStatusResponse> {
+async fn status_before(control: &mut Control) -> Option<wire::ClusterStatusResponse> {
     let request = control.request(wire::ClusterStatusRequest {});
     control.client().cluster_status(request).await.ok().map(tonic::Response::into_inner)
 }

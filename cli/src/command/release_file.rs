@@ -87,8 +87,7 @@ impl ReleaseFile {
         let path = path.unwrap_or(default);
         let text = read_text(path)?;
         Rules::parse_among(&text, &path.display().to_string(), &KEYS).map_err(Failure::usage)?;
-        let text = text.trim_start_matches('\u{feff}');
-        let file = toml::from_str(text).map_err(|error| {
+        let file = toml::from_str(&text).map_err(|error| {
             let before = &text[..error.span().map_or(0, |span| span.start)];
             let line = before.matches('\n').count();
             let content = text.lines().nth(line).unwrap_or_default().trim();

@@ -114,7 +114,6 @@ async fn apply(args: &ChangeArgs, change: wire::SchemasChange) -> Result<(), Fai
         after.extend(change.add);
         return dry_run::Report::scan(&client, &before, after).await?.print(args.json);
     }
-    schemas::check_format(&before)?;
     let response = schemas::change(&mut *args.connect.control().await?, &args.topic, change).await?;
     let after = &response.get_ref().schemas;
     let is_changed = *after != before.schemas;

@@ -18,7 +18,7 @@ mod undo;
 
 use std::time::Duration;
 
-use arqon_proto::{Compression, Feature, RecordLimit, TopicClass, wire};
+use arqon_proto::{Compression, RecordLimit, TopicClass, wire};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -112,14 +112,6 @@ fn print_compression(topic: &wire::TopicDescription) -> Result<(), Failure> {
     }
 }
 
-/// Fails if an older node has ignored `--compression`.
-fn check_compression(wanted: Option<Compression>, topic: &wire::TopicDescription) -> Result<(), Failure> {
-    if wanted.is_some_and(|wanted| wanted.number() != topic.compression) {
-        return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version has ignored --compression"));
-    }
-    Ok(())
-}
-
 fn print_message_size(topic: &wire::TopicDescription) -> Result<(), Failure> {
     let size = topic.message_size_max;
     if size == 0 {
@@ -131,31 +123,12 @@ fn print_message_size(topic: &wire::TopicDescription) -> Result<(), Failure> {
     crate::output::line(format_args!("maximum message size: {size} bytes{cap}"))
 }
 
-/// Fails if an older node has ignored `--max-message-size`.
-fn check_message_size(wanted: Option<u32>, topic: &wire::TopicDescription) -> Result<(), Failure> {
-    if wanted.is_some_and(|wanted| wanted != topic.message_size_max) {
-        return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version has ignored --max-message-size"));
-    }
-    Ok(())
-}
-
 /// Says so if the topic keeps key order.
 fn print_key_order(topic: &wire::TopicDescription) -> Result<(), Failure> {
     if !topic.keep_key_order {
         return Ok(());
     }
     crate::output::line("keeps key order: consumer groups read added partitions only after the earlier events")
-}
-
-/// Fails if the cluster is too old for `--keep-key-order`, which an older node would ignore.
-fn check_key_order(is_wanted: bool, topic: &wire::TopicDescription) -> Result<(), Failure> {
-    if is_wanted && topic.format < Feature::KeyOrder.format() {
-        return Err(Failure::failed(format!(
-            "{} cannot keep key order yet: upgrade all nodes and run `arqon cluster finish-upgrade`",
-            topic.topic
-        )));
-    }
-    Ok(())
 }
 
 /// Describes what retention does with unprocessed jobs, for a jobs topic with a limit.
@@ -177,10 +150,7 @@ fn unprocessed_jobs(topic: &wire::TopicDescription) -> Option<String> {
 
 fn retention(topic: &wire::TopicDescription) -> String {
     let mut total = limits(topic.retention_ms, topic.retention_bytes);
-    if !topic.strict_retention
-        && topic.format >= Feature::StrictRetention.format()
-        && topic.class != TopicClass::System.name()
-    {
+    if !topic.strict_retention && topic.class != TopicClass::System.name() {
         total.push_str(" (not strict)");
     }
     match (topic.local_retention_ms, topic.local_retention_bytes) {

@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use arqon_console::{Config, Console, StartError};
-use arqon_proto::Feature;
 use arqon_spine::{IfStale, RestoreSource};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{restore, status_before};
-use crate::connect::{Control, console_cluster};
+use super::cluster::restore;
+use crate::connect::console_cluster;
 use crate::local_cluster::{Layout, LocalCluster, NODE_COUNT_MAX, ports::CONSOLE_STEP};
 use crate::signals::StopSignals;
 use crate::{Failure, output};
@@ -107,7 +106,6 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     if let Some(warning) = crate::version::DEVELOPMENT_WARNING {
         tracing::warn!("{warning}");
     }
-    warn_if_kafka_needs_upgrade(cluster.layout()).await;
     announce(cluster.layout(), &cluster.pids(), Some(&console), args.json)?;
     let result = tokio::select! {
         failure = keep_running(&mut cluster) => Err(failure),
@@ -142,17 +140,6 @@ async fn start_console(layout: &Layout) -> Result<Console, Failure> {
         started => started,
     }
     .map_err(Failure::failed)
-}
-
-async fn warn_if_kafka_needs_upgrade(layout: &Layout) {
-    let Some(node) = layout.addresses().first() else { return };
-    let Ok(mut control) = Control::connect(&node.control, layout.token()).await else { return };
-    if status_before(&mut control).await.is_some_and(|status| status.format < Feature::Kafka.format()) {
-        eprintln!(
-            "arqon: warning: Kafka clients cannot connect until you run `arqon cluster finish-upgrade`; to return to \
-             the earlier release instead, remove [kafka] from each node-N.toml"
-        );
-    }
 }
 
 /// Restarts processes that exit, as a service manager would, until that happens too often.

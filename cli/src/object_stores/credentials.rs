@@ -86,7 +86,7 @@ impl CredentialProvider for KeyFile {
 }
 
 fn read(file: &Path) -> Result<Arc<AwsCredential>, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    let text = arqon_admin::read_text(file).map_err(|error| error.to_string())?;
     let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
     let (key_id, secret_key, token) = parse(&text, &profile).ok_or_else(|| {
         format!("{} has no aws_access_key_id and aws_secret_access_key for the profile {profile}", file.display())
@@ -102,7 +102,7 @@ fn keys_in(get: impl Fn(&str) -> Option<String>) -> Option<Keys> {
 fn parse(text: &str, profile: &str) -> Option<Keys> {
     let mut values = HashMap::new();
     let mut is_wanted = true;
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if let Some(section) = line.strip_prefix('[') {
             is_wanted = section.trim_end_matches(']').trim() == profile;
         } else if is_wanted && let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn profiles_and_environment_files_are_read() {
-        let profiles = "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key = b=\r\n[lab]\r\n\
+        let profiles = "[default]\r\naws_access_key_id = a\r\naws_secret_access_key = b=\r\n[lab]\r\n\
                         aws_access_key_id=c\r\n# aws_secret_access_key = d\r\n";
         assert_eq!(parse(profiles, "default"), Some(("a".into(), "b=".into(), None)));
         assert_eq!(parse(profiles, "lab"), None);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::composing::{json_of, queues};
 use crate::large_payloads::{large, printed};
-use crate::running::{Cluster, arqon, documents, eventually, fail, run, succeed};
+use crate::running::{Cluster, arqon, documents, eventually, fail, succeed};
 use crate::topics::content;
 
 /// The smallest allowed segment size.
@@ -281,25 +281,36 @@ fn a_directory_holds_the_backup_of_only_one_topic() {
 }
 
 #[test]
-fn the_run_that_converts_a_backup_to_version_5_warns() {
+fn a_backup_of_version_4_is_continued_as_version_5() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let backup = Backup(folder.path().join("backup"));
-    let version_and_warning = || {
-        let output = run(&mut cluster.arqon(&["topic", "backup", "a.jobs", "--out", &backup.text()]), b"");
-        assert!(output.status.success(), "{output:?}");
-        (backup.manifest()["version"].as_u64(), String::from_utf8_lossy(&output.stderr).contains("format version 5"))
-    };
-    succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
-    assert_eq!(version_and_warning(), (Some(4), false));
-    succeed(&mut cluster.arqon(&["queue", "set", "a.jobs", "--concurrency", "2"]), b"");
-    assert_eq!([version_and_warning(), version_and_warning()], [(Some(5), true), (Some(5), false)]);
+    succeed(&mut cluster.arqon(&["topic", "create", "a.events", "--retention", "3d"]), b"");
+    publish(&cluster, "a.events", 0..10);
+    backup.run(&cluster, "a.events");
+    let settings = backup.manifest()["settings"].clone();
+    backup.edit_manifest(convert_to_version_4);
+    publish(&cluster, "a.events", 10..20);
+    assert_eq!(backup.run(&cluster, "a.events")["events"], 20);
+    assert_eq!((&backup.manifest()["version"], &backup.manifest()["settings"]), (&json!(5), &settings));
+    backup.restore(&cluster, "b.events");
+    assert_eq!(content(&cluster, "b.events"), content(&cluster, "a.events"));
     cluster.stop();
+}
+
+/// Version 4 has only a few settings, as top-level fields.
+fn convert_to_version_4(manifest: &mut Value) {
+    let settings = manifest.as_object_mut().unwrap().remove("settings").unwrap();
+    for name in ["class", "retention_ms", "retention_bytes", "attempts_max", "replication", "results_topic"] {
+        manifest[name] = settings["config"][name].clone();
+    }
+    manifest["version"] = 4.into();
 }
 
 /// Converts the backup to format version 3, which has no topic ID.
 fn remove_topic_id(backup: &Backup) {
     backup.edit_manifest(|manifest| {
+        convert_to_version_4(manifest);
         assert!(manifest.as_object_mut().unwrap().remove("topic_id").is_some());
         manifest["version"] = 3.into();
     });
@@ -309,6 +320,7 @@ fn remove_topic_id(backup: &Backup) {
 fn convert_to_legacy(backup: &Backup, old: &Backup, version: u32) {
     fs::create_dir(&old.0).unwrap();
     let mut manifest = backup.manifest();
+    convert_to_version_4(&mut manifest);
     let members = manifest.as_object_mut().unwrap();
     let newer: &[&str] = match version {
         1 => &["topic_id", "cluster", "tenant", "finished", "replication", "results_topic"],

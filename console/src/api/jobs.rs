@@ -179,7 +179,7 @@ async fn run_us_of(call: &Call, result: &Event) -> Result<Option<u64>, Error> {
     }))
 }
 
-/// Finds a retry that an older client or cluster has not linked to its job.
+/// Finds a retry that was stored without a link to its job, as before format 12.
 async fn search_retry(call: &Call, job: &EventPosition, result: &Event) -> Result<Option<EventPosition>, Error> {
     let client = call.client();
     match (result.outcome(), &result.cause) {
@@ -188,7 +188,7 @@ async fn search_retry(call: &Call, job: &EventPosition, result: &Event) -> Resul
             None => Ok(None),
         },
         (Outcome::Failed, Some(cause)) => {
-            // The id has the offset of the delivery if the client is older, and else the original one.
+            // The id has the original offset, or in older records that of the delivery.
             for offset in BTreeSet::from([cause.offset, job.offset]) {
                 let job_id = Some(format!("retry-{}-{offset}", job.partition));
                 let filter = JobFilter { job_id, since: Some(before(result.time_ms)), ..Default::default() };

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_admin::parse_past_time;
 use arqon_proto::limits::JOB_LIST_COUNT_MAX;
-use arqon_proto::wire::{ErrorCode, JobState, JobSummary};
+use arqon_proto::wire::{JobState, JobSummary};
 use arqon_proto::{Need, Verb};
 use arqon_sdk::{FailedJobs, JobFilter, JobHandle, JobPage};
 use futures_util::future::FutureExt;
@@ -58,40 +58,24 @@ fn warn_of(call: &Call, filter_error: Option<&str>) {
     }
 }
 
-/// Whether the cluster cannot follow handovers yet. Jobs then count by their own results, and a warning says so.
-fn needs_upgrade(call: &Call, error: &arqon_sdk::Error) -> bool {
-    let is_old = error.code() == Some(ErrorCode::UpgradeUnfinished);
-    if is_old {
-        call.warnings.add("until the cluster's upgrade is finished, a job that has handed over counts as succeeded");
-    }
-    is_old
-}
-
 /// One page of the jobs that match. With `pipeline`, states and outcomes are those of the last step.
 async fn read_page(call: &Call, filter: &JobFilter, limit: u32, cursor: Option<&str>) -> Result<JobPage, Error> {
     let topic = call.required("topic")?;
-    if call.flag("pipeline")? {
-        match call.client().list_pipelines(topic, filter, limit, cursor).await {
-            Ok((page, 0)) => return Ok(page),
-            Ok((page, _)) => {
-                call.warnings.add("jobs whose final outcome is unknown are left out");
-                return Ok(page);
-            }
-            Err(error) if needs_upgrade(call, &error) => {}
-            Err(error) => return Err(error.into()),
-        }
+    if !call.flag("pipeline")? {
+        return Ok(call.client().list_jobs(topic, filter, limit, cursor).await?);
     }
-    Ok(call.client().list_jobs(topic, filter, limit, cursor).await?)
+    let (page, unknown_count) = call.client().list_pipelines(topic, filter, limit, cursor).await?;
+    if unknown_count > 0 {
+        call.warnings.add("jobs whose final outcome is unknown are left out");
+    }
+    Ok(page)
 }
 
 async fn select_failed(call: &Call, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
-    if call.flag("pipeline")? {
-        match call.client().failed_pipelines(topic, filter).await {
-            Err(error) if needs_upgrade(call, &error) => {}
-            selected => return Ok(selected?),
-        }
+    match call.flag("pipeline")? {
+        true => Ok(call.client().failed_pipelines(topic, filter).await?),
+        false => Ok(call.client().failed_jobs(topic, filter).await?),
     }
-    Ok(call.client().failed_jobs(topic, filter).await?)
 }
 
 pub(super) async fn list(call: Call) -> Result<Value, Error> {

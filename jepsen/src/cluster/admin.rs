@@ -30,7 +30,7 @@ impl Cluster {
         let node = &self.nodes[self.index(number).ok()?];
         let text = get(&node.admin, "/readyz").await?;
         let date = text.lines().find_map(|line| line.strip_prefix("date: "))?;
-        httpdate(date)
+        Some(httpdate::parse_http_date(date).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs())
     }
 
     /// A node's version according to its metrics; `None` if it does not respond. Versions before peer protocol 2 do not
@@ -85,32 +85,9 @@ fn value_of(line: &str, name: &str) -> Option<f64> {
     value.parse().ok()
 }
 
-/// Converts an HTTP date such as `Sun, 06 Nov 1994 08:49:37 GMT` to Unix seconds.
-fn httpdate(date: &str) -> Option<u64> {
-    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let mut fields = date.split([' ', ':']).skip(1);
-    let day: i64 = fields.next()?.parse().ok()?;
-    let month = fields.next()?;
-    let month = MONTHS.iter().position(|name| *name == month)? as i64 + 1;
-    let year: i64 = fields.next()?.parse().ok()?;
-    let [hour, minute, second] = [(); 3].map(|()| fields.next().and_then(|field| field.parse::<i64>().ok()));
-    // Days of the civil calendar, counted in years that begin in March.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + (month * 153 + 2) / 5 + day - 1 - 719_468;
-    u64::try_from(days * 86_400 + hour? * 3600 + minute? * 60 + second?).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn http_dates_convert_to_unix_seconds() {
-        assert_eq!(httpdate("Thu, 01 Jan 1970 00:00:01 GMT"), Some(1));
-        assert_eq!(httpdate("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
-        assert_eq!(httpdate("Thu, 29 Feb 2024 12:00:00 GMT"), Some(1_709_208_000));
-        assert_eq!(httpdate("yesterday"), None);
-    }
 
     #[test]
     fn metrics_are_found_by_their_name_with_and_without_labels() {

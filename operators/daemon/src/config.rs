@@ -120,10 +120,9 @@ impl<S: Default + DeserializeOwned> Config<S> {
         let mut config = match path {
             None => Self::default(),
             Some(path) => {
-                let unreadable =
-                    |error| ConfigError::new(path.display().to_string(), format!("cannot be read: {error}"));
-                let text = fs::read_to_string(path).map_err(unreadable)?;
-                let config: Self = parse_toml(text.trim_start_matches('\u{feff}'))?;
+                let invalid = |problem| ConfigError::new(path.display().to_string(), problem);
+                let bytes = fs::read(path).map_err(|error| invalid(format!("cannot be read: {error}")))?;
+                let config: Self = parse_toml(&arqon_proto::decode_text(&bytes).map_err(invalid)?)?;
                 Self { directory: path.parent().unwrap_or(Path::new("")).to_owned(), ..config }
             }
         };
@@ -293,8 +292,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("missing.toml");
         assert_eq!(Config::<Settings>::load(KIND, Some(&path)).unwrap_err().key, path.display().to_string());
-        let utf_16: Vec<u8> = "\u{feff}dev = true".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert!(load(utf_16).unwrap_err().problem.contains("UTF-8"));
+        assert!(load(b"calibration = \"\xe4\"").unwrap_err().problem.contains("UTF-8"));
     }
 
     #[test]

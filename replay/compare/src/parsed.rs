@@ -18,7 +18,7 @@ pub(crate) struct Parsed<'a> {
 }
 
 impl<'a> Parsed<'a> {
-    /// The two results of a job. Older SDKs stored arrays without a layout, so a result without one uses the other's if
+    /// The two results of a job. Older records have arrays without a layout, so a result without one uses the other's if
     /// the payloads have the same size.
     pub(crate) fn pair(old: &'a Outcome, new: &'a Outcome) -> [Self; 2] {
         [(old, new), (new, old)].map(|(outcome, other)| {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arqon_admin::{Error, file_failed, read_text};
+use arqon_proto::decode_text;
 use serde_json::Value;
 
 use super::format::{CASES_FILE, FORMAT, HEADER_FILE, Header, VERSION, decode};
@@ -83,8 +84,8 @@ impl Reader {
                 return self.check_count().map(|()| None);
             }
             self.line += 1;
-            let text = str::from_utf8(&bytes).map_err(|_| self.error("invalid UTF-8; save the file as UTF-8"))?;
-            let text = text.trim_start_matches('\u{feff}').trim_end();
+            let text = decode_text(&bytes).map_err(|_| self.error("invalid UTF-8; save the file as UTF-8"))?;
+            let text = text.trim_end();
             if !text.is_empty() {
                 self.case_count += 1;
                 return decode(text, &self.header).map(Some).map_err(|problem| self.error(problem));

@@ -17,7 +17,7 @@ pub(super) struct Handover {
 
 #[derive(Deserialize)]
 struct Described {
-    call: Option<Call>,
+    call: Call,
     members: Option<Vec<Call>>,
 }
 
@@ -38,11 +38,9 @@ impl Handover {
     /// Reads the payload of a result. The error says why the handover cannot be followed.
     pub(super) fn parse(payload: &[u8]) -> Result<Self, String> {
         let described: Described = serde_json::from_slice(payload).map_err(|_| "it is malformed".to_owned())?;
-        // An older worker shows at most the input, without the key, headers and labels of the job.
-        let call = described.call.ok_or("its worker does not describe the call; upgrade the SDK")?;
         let members =
             described.members.map(|calls| calls.into_iter().map(Call::into_job).collect::<Result<Vec<_>, _>>());
-        Ok(Self { job: call.into_job()?, members: members.transpose()? })
+        Ok(Self { job: described.call.into_job()?, members: members.transpose()? })
     }
 }
 
@@ -73,11 +71,5 @@ mod tests {
         assert!(plain.members.is_none());
         let join = Handover::parse(format!(r#"{{{call}, "members": []}}"#).as_bytes()).unwrap();
         assert_eq!(join.members, Some(Vec::new()));
-    }
-
-    #[test]
-    fn the_handover_of_an_older_worker_is_not_followed() {
-        let reason = Handover::parse(br#"{"handover": {"topic": "a.jobs", "input": {}}}"#).unwrap_err();
-        assert!(reason.contains("upgrade the SDK"));
     }
 }

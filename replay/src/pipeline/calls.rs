@@ -78,21 +78,6 @@ impl<'a> Targets<'a> {
         }
         made
     }
-
-    /// A queue that is not run, may have side effects, and gets an input more or less often in `new`.
-    pub(super) fn with_changed_effects(&self, plan: &Plan, old: &'a Trace, new: &'a Trace) -> Option<&'a str> {
-        let has_effects = |step: &&Step| match plan.steps.get(topic_of(step)) {
-            Some(Action::Recorded { reason }) if reason.ends_with("--recorded") => false,
-            _ => self.not_run.contains(topic_of(step)),
-        };
-        let mut surplus = BTreeMap::<_, i64>::new();
-        for (trace, count) in [(old, -1), (new, 1)] {
-            for step in trace.steps.iter().filter(has_effects) {
-                *surplus.entry((topic_of(step), step.input_hash())).or_default() += count;
-            }
-        }
-        surplus.into_iter().find(|(_, count)| *count != 0).map(|((topic, _), _)| topic)
-    }
 }
 
 /// A replay runs each step, but the bus would run only the first job with an id.

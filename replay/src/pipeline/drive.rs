@@ -237,9 +237,7 @@ impl Lease<'_> {
             let code = status.code();
             let error = Error::from(status);
             match code {
-                Code::NotFound | Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented => {
-                    return Err(error);
-                }
+                Code::NotFound | Code::PermissionDenied | Code::InvalidArgument => return Err(error),
                 // A new connection rereads the token file.
                 Code::Unauthenticated if is_new_connection => return Err(error),
                 _ => self.report_waiting(&error.to_string(), &mut notice_at),

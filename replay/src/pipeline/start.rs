@@ -17,7 +17,7 @@ const REGISTRATION_LAG: Duration = Duration::from_millis(500);
 /// An empty `name` is generated. `rate` is in jobs per second at each step; 0 means no limit.
 ///
 /// # Errors
-/// A step has no version, the cluster is too old, or the control plane rejects the request.
+/// A step has no version, or the control plane rejects the request.
 pub async fn start(
     connect: &dyn Connector,
     plan: &Plan,
@@ -26,13 +26,6 @@ pub async fn start(
     progress: ProgressFn<'_>,
 ) -> Result<Replay, Error> {
     let operator = subject(plan)?;
-    // An older node would ignore the plan, and replay the whole source queue.
-    let format = connect.client().await?.describe_topic(&plan.shape.source).await?.format;
-    let needed = arqon_proto::Feature::PipelineReplays.format();
-    if format < needed {
-        let message = format!("pipeline replays need cluster format {needed}, but it is {format}; upgrade the cluster");
-        return Err(Error::failed(message).with_code("UPGRADE_UNFINISHED"));
-    }
     let mut missing = plan.missing_workers(connect).await?;
     if !missing.is_empty() {
         sleep(REGISTRATION_LAG).await;

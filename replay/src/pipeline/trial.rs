@@ -40,7 +40,7 @@ pub(super) struct Trial {
     pub ran: Vec<String>,
     #[prost(string, optional, tag = "10")]
     pub diverged_at: Option<String>,
-    /// Why the trial has no runs. With runs, it is only for clients of 0.5.0, which do not compare calls.
+    /// Why the trial has no runs. A trial that 0.6.0 stored may have it beside its runs, where it means nothing.
     #[prost(string, optional, tag = "11")]
     pub unjudged: Option<String>,
     /// The edges that no longer derive their recorded output.
@@ -116,11 +116,6 @@ impl Trial {
         let old = Tree::new(plan, &case.recorded);
         let baseline = baseline.filter(|trace| trace.unjudged.is_none()).map(|trace| Tree::new(plan, trace));
         let recorded = old.run(&targets, is_planned);
-        let ends_alike = trial.new.as_ref().is_some_and(|run| run.ends_like(&recorded));
-        let assumed = new.steps.iter().find(|step| step.has_assumed_result()).map(|step| &*step.input.topic);
-        let changed =
-            assumed.or_else(|| targets.with_changed_effects(plan, old.trace, new.trace).filter(|_| ends_alike));
-        trial.unjudged = changed.map(|topic| format!("the input of {topic} changed; compare it with 0.6.0 or later"));
         // Without an old run time, the comparison uses the baseline's.
         let run_us = recorded.run_us.filter(|_| !plan.has_baseline);
         trial.old = Some(Run { run_us, ..recorded });
@@ -147,19 +142,11 @@ impl Trial {
     }
 }
 
-impl Run {
-    /// Whether both have the same branches, and the same ones have failed.
-    fn ends_like(&self, other: &Self) -> bool {
-        let [one, two] = [self, other].map(|run| run.finals.iter().map(|it| (&it.edge, it.failure.is_some())));
-        one.eq(two)
-    }
-}
-
 fn cause_of(step: &Step) -> Option<&wire::Cause> {
     step.result.as_ref()?.cause.as_deref()
 }
 
-/// The run time without submitting the next steps, which a replayed step does not do. An older SDK does not report that.
+/// The run time without submitting the next steps, which a replayed step does not do. Older results do not record that.
 fn run_us_of(step: &Step) -> Option<u64> {
     let headers = &step.result.as_ref()?.headers;
     let submitting_us = match headers.contains_key(HANDOVER_HEADER) {
@@ -282,10 +269,7 @@ fn final_of(step: &Step, edge: &str, ended_ms: Option<u64>) -> Final {
 mod tests {
     use arqon_sdk::Event;
 
-    use super::{
-        super::{Edge, NOT_REPLAY_SAFE},
-        *,
-    };
+    use super::{super::Edge, *};
 
     fn step(parent: Option<usize>, via: Via, topic: &str, input: &str, result: &str) -> Step {
         let event = |text: &str| Event { topic: topic.into(), payload: text.to_owned().into(), ..Default::default() };
@@ -319,23 +303,6 @@ mod tests {
             let trial = trial(&Plan::default(), join(["1"; 4]), join(new), baseline.map(join));
             assert_eq!(trial.diverged_at.as_deref(), expected, "{new:?}");
             assert_eq!(trial.new.unwrap().finals.len(), 1);
-        }
-    }
-
-    #[test]
-    fn a_client_that_does_not_compare_calls_sees_changed_ones_as_not_evaluated() {
-        let mut plan = Plan::default();
-        plan.steps.insert("mail".into(), Action::Recorded { reason: NOT_REPLAY_SAFE.into() });
-        let mailing = |addresses: &[&str]| {
-            let mut steps = vec![step(None, Via::Source, "a", "0", "1"), step(Some(0), Via::Handover, "b", "0", "1")];
-            for (number, address) in (0..).zip(addresses) {
-                steps.push(Step { has_run: false, ..step(Some(0), Via::Member(number), "mail", address, "null") });
-            }
-            steps
-        };
-        for (new, is_changed) in [(&["bo", "ann"][..], false), (&["ann"], true), (&["ann", "bo", "bo"], true)] {
-            let trial = trial(&plan, mailing(&["ann", "bo"]), mailing(new), None);
-            assert_eq!((trial.unjudged.is_some(), trial.reason_without_runs()), (is_changed, None), "{new:?}");
         }
     }
 

@@ -170,7 +170,7 @@ mod tests {
             (b"id,p\na,0,5", "line 2: the row has 3 cells"),
             (b"id,p,p\na,1,2", "\"p\" twice"),
             (b"name,label\na,x", "no header"),
-            (b"id,label\na,\xe9", "CSV UTF-8"),
+            (b"id,label\na,\xe9", "line 2 is not UTF-8 text"),
             (b"{\"label\": 1}", "record 1: the job_id is missing"),
         ] {
             assert!(parse(file).unwrap_err().contains(problem), "{problem}");

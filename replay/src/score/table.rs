@@ -59,16 +59,7 @@ fn check_header(text: &str, header: &StringRecord) -> Result<(), &'static str> {
 
 /// The text of a UTF-8 or UTF-16 file, with Unix line ends.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        char::decode_utf16(bytes.as_chunks().0.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let text = text.ok_or("the file is not Unicode text; save it as CSV UTF-8 or JSON Lines")?;
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(arqon_proto::decode_text(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 pub(super) fn records(text: &str, delimiter: u8) -> impl Iterator<Item = StringRecord> {

@@ -1,6 +1,6 @@
 //! Plans the creation and change of topics.
 
-use arqon_proto::{Feature, TopicClass, kafka, wire};
+use arqon_proto::{TopicClass, kafka, wire};
 
 use super::Planner;
 use crate::Error;
@@ -154,7 +154,7 @@ impl Planner<'_> {
         let kafka_settings = self.kafka_settings(&id, old, new)?;
         if new.partitions > old.partitions && self.tenant.objects.topics.contains_key(&id.name) {
             match is(old, TopicClass::Jobs) && self.is_used(old).await? {
-                true => self.check_queue_growth(&id, old, new.partitions, declared)?,
+                true => self.warn_of_queue_growth(&id, old, new.partitions, declared),
                 false => self.warn_of_moved_keys(&id, new).await,
             }
         }
@@ -216,45 +216,31 @@ impl Planner<'_> {
         if !new.keep_key_order {
             warnings.extend(GroupsAtRisk::find(self.control, &id.name, &new.class).await.warning(remedy));
         }
-        if self.tenant.cluster.format >= Feature::KeyOrder.format() {
-            warnings.extend(self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name)));
-        }
+        warnings.extend(self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name)));
         warnings.extend(moved_keys_warning(&new.class, new.keep_key_order, remedy));
         self.plan.warnings.extend(warnings.iter().map(|text| format!("{id}: {text}")));
     }
 
-    fn check_queue_growth(
+    fn warn_of_queue_growth(
         &mut self,
         id: &Id,
         old: &wire::TopicConfig,
         count: u32,
         declared: wire::QueueSettingsChange,
-    ) -> Result<(), Error> {
-        if self.tenant.cluster.format < Feature::QueueGrowth.format() {
-            let problem = format!(
-                "partitions can only be added before the first job is written; keep `partitions: {}`, or upgrade all \
-                 nodes and run `arqon cluster finish-upgrade`",
-                old.partitions
-            );
-            return Err(self.files.failure(id, "partitions", problem));
-        }
+    ) {
         let current = self.tenant.queues.get(&id.name).copied().unwrap_or_default();
         let has_limits = declared.concurrency.unwrap_or(current.concurrency) > 0
             || declared.rate.or(current.rate).is_some_and(|rate| rate.count > 0);
         let key_count = self.tenant.key_partitions.get(&id.name).copied().unwrap_or(old.partitions);
         let notes = queue_growth_notes(&id.name, key_count, count, has_limits);
         self.plan.warnings.extend(notes.iter().map(|text| format!("{id}: {text}")));
-        Ok(())
     }
 
-    /// Whether a jobs topic, its results or its dead letters have had events. In earlier formats, trimmed ones do not count.
+    /// Whether a jobs topic, its results or its dead letters have had events.
     async fn is_used(&mut self, jobs: &wire::TopicConfig) -> Result<bool, Error> {
-        let counts_trimmed = self.tenant.cluster.format >= Feature::QueueGrowth.format();
-        let has_events =
-            |leader: &wire::PartitionStatus| leader.log_end > if counts_trimmed { 0 } else { leader.log_start };
         for name in [&jobs.name, &jobs.results_topic, &format!("{}.dead", jobs.name)] {
             if self.tenant.objects.topics.contains_key(name)
-                && tenant::leaders(self.control, name).await?.iter().any(has_events)
+                && tenant::leaders(self.control, name).await?.iter().any(|leader| leader.log_end > 0)
             {
                 return Ok(true);
             }
@@ -265,7 +251,7 @@ impl Planner<'_> {
     fn strict_retention(&mut self, name: &str, wanted: Option<bool>) -> Result<(), Error> {
         let Some(topic) = self.topic(name).filter(|_| wanted.is_some()) else { return Ok(()) };
         let current = self.tenant.objects.topics.get(name).and_then(|topic| topic.strict_retention);
-        let current = current.or(Some(self.tenant.cluster.format >= Feature::StrictRetention.format()));
+        let current = current.or(Some(true));
         let fields = |strict_retention| write::topic(&Topic { strict_retention, ..topic.clone() });
         let request =
             wire::AlterTopicRequest { topic: name.to_owned(), strict_retention: wanted, ..Default::default() };

@@ -128,7 +128,7 @@ impl References<'_> {
         Some(())
     }
 
-    /// The id alone marks the retry of an older client, so it is rewritten even without the other header.
+    /// In older records the id alone marks a retry, so it is rewritten even without the other header.
     fn link_retry(&self, job: &mut Record, partition: u32, sequence: u64) -> Option<()> {
         let Some(run) = header(job, JOB_ID_HEADER).and_then(parse_retry_id) else { return Some(()) };
         let Restored { manifest, topic, .. } = &self.target;

@@ -158,12 +158,7 @@ async fn has_loss(archive: &Archive, backup: &ClusterBackup, verified: &BTreeMap
 async fn run_check(connect: &ConnectControl, suspects: Vec<String>) -> Result<ArchiveCheck, Failure> {
     let mut control = connect.control().await?;
     let request = control.request(RepairArchiveRequest { suspects });
-    let started = control.client().repair_archive(request).await.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => {
-            Failure::failed("UPGRADE_UNFINISHED: the node's version cannot repair the archive")
-        }
-        _ => status.into(),
-    })?;
+    let started = control.client().repair_archive(request).await?;
     let mut idle_count = 0;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -31,9 +31,6 @@ pub async fn accept_time(args: AcceptTimeArgs) -> Result<(), Failure> {
     let mut control = args.common.connect.control().await?;
     let request = control.request(wire::ClusterStatusRequest {});
     let status = control.client().cluster_status(request).await?.into_inner();
-    if status.problems.is_none() {
-        return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version does not hold the time"));
-    }
     let mut document = json!({ "time_doubt": status.time_doubt.map(doubt_document) });
     let Some(doubt) = status.time_doubt else {
         if let nodes @ [_, ..] = &*doubting_nodes(&status) {

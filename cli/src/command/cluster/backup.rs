@@ -15,7 +15,6 @@ use ring::digest;
 use serde_json::json;
 
 use super::CommonArgs;
-use crate::command::archive::unsupported;
 use crate::object_stores::StoreArgs;
 use crate::{Failure, output, progress};
 
@@ -133,7 +132,7 @@ impl Copier {
     async fn metadata(&self) -> Result<wire::MetadataBackup, Failure> {
         let mut client = self.control.clone().client().clone().max_decoding_message_size(limits::SNAPSHOT_SIZE_MAX);
         let request = self.control.request(wire::BackUpMetadataRequest {});
-        Ok(client.back_up_metadata(request).await.map_err(unsupported)?.into_inner())
+        Ok(client.back_up_metadata(request).await?.into_inner())
     }
 
     async fn read(&self, partition: &PartitionBackup, step: Step) -> Result<BackupPart, Failure> {

@@ -6,9 +6,6 @@ use serde_json::json;
 use super::{CommonArgs, print_change};
 use crate::Failure;
 
-const OLD_NODE: &str =
-    "UPGRADE_UNFINISHED: the queried node runs an older version; `arqon cluster status` shows the version of each node";
-
 /// Arguments of `arqon cluster finish-upgrade`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct FinishUpgradeArgs {
@@ -25,10 +22,7 @@ pub async fn finish_upgrade(args: FinishUpgradeArgs) -> Result<(), Failure> {
     let request = control.request(wire::ClusterStatusRequest {});
     let changed = will_change(control.client().cluster_status(request).await?.get_ref())?;
     let request = control.request(wire::FinishUpgradeRequest {});
-    control.client().finish_upgrade(request).await.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => Failure::failed(OLD_NODE),
-        _ => status.into(),
-    })?;
+    control.client().finish_upgrade(request).await?;
     let unchanged = "the upgrade is finished: the cluster already uses the newest format";
     print_change(&args.common, Some(changed), json!({ "finished": true }), "the upgrade is finished", unchanged)
 }
@@ -38,7 +32,10 @@ pub async fn finish_upgrade(args: FinishUpgradeArgs) -> Result<(), Failure> {
 fn will_change(before: &wire::ClusterStatusResponse) -> Result<bool, Failure> {
     let can_raise = before.format < before.format_newest;
     if !can_raise && before.format < FORMAT_NEWEST {
-        return Err(Failure::failed(OLD_NODE));
+        return Err(Failure::failed(
+            "UPGRADE_UNFINISHED: the queried node runs an older version; `arqon cluster status` shows the version of each \
+             node",
+        ));
     }
     Ok(can_raise)
 }

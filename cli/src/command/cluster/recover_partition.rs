@@ -35,12 +35,7 @@ pub async fn recover_partition(args: RecoverPartitionArgs) -> Result<(), Failure
     let recovery = wire::RecoverPartitionRequest { tenant, topic, partition, lost: args.lost, plan: None };
     let mut control = args.common.connect.control().await?;
     let request = control.request(recovery.clone());
-    let plan = match control.client().recover_partition(request).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version cannot recover one partition"));
-        }
-        response => response?.into_inner(),
-    };
+    let plan = control.client().recover_partition(request).await?.into_inner();
     let wire::PartitionRecovery { node, log_start, log_end, is_complete, .. } = plan;
     let risk = match is_complete {
         true => "It has every acknowledged event.".to_owned(),

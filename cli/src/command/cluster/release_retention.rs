@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use arqon_admin::{Deletions, format_time, millis};
-use arqon_proto::{Need, Permission, Session, wire};
+use arqon_proto::{Need, wire};
 use arqon_sdk::Client;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
@@ -58,13 +58,7 @@ pub async fn release_retention(args: ReleaseArgs) -> Result<(), Failure> {
     if args.safeguard.dry_run {
         return print_change(&args.common, Some(false), document, "", &format!("{summary}\ndry run"));
     }
-    let session = status.caller.map(|caller| Session {
-        tenant: caller.tenant,
-        admin: caller.admin,
-        permissions: caller.permissions.iter().filter_map(|text| Permission::parse(text)).collect(),
-        ..Default::default()
-    });
-    if session.is_some_and(|session| !Need::Cluster.is_met_by(&session)) {
+    if !Need::Cluster.is_met_by(&arqon_admin::caller_session(&status)) {
         return Err(Failure::failed(format!("AUTHORIZATION_DENIED: {}", Need::Cluster.refusal(""))));
     }
     if is_held {

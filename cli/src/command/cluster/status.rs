@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use arqon_proto::{Feature, wire};
+use arqon_proto::wire;
 use serde_json::{Value, json};
 
 use super::{describe, rebalance};
@@ -84,14 +84,11 @@ fn print(status: &wire::ClusterStatusResponse) -> Result<(), Failure> {
         }
     }
     output::table(&header, &rows)?;
-    match &status.problems {
-        // The table has the problems that the nodes report themselves.
-        Some(list) => (list.problems.iter().filter(|problem| problem.node == 0 || problem.kind == "unreachable"))
-            .try_for_each(|problem| output::line(&problem.message))?,
-        None => status.zone_risks.iter().try_for_each(output::line)?,
-    }
-    if status.format < Feature::NodeSettings.format() {
-        output::line("whether the nodes' settings agree is unknown until the cluster is upgraded")?;
+    // The table has the problems that the nodes report themselves.
+    for problem in status.problems.iter().flat_map(|list| &list.problems) {
+        if problem.node == 0 || problem.kind == "unreachable" {
+            output::line(&problem.message)?;
+        }
     }
     if let Some(message) = upgrade(status) {
         output::line(message)?;
@@ -218,8 +215,8 @@ fn cluster_document(status: &wire::ClusterStatusResponse) -> Value {
         "topic_count": status.topic_count,
         "partition_count": status.partition_count,
         "leaderless_count": status.leaderless_count,
-        "format": status.format.max(1),
-        "format_newest": status.format_newest.max(1),
+        "format": status.format,
+        "format_newest": status.format_newest,
         "nodes": nodes,
         "problems": status.problems.as_ref().map(|list| Value::from_iter(list.problems.iter().map(problem_document))),
         "time_doubt": status.time_doubt.map(doubt_document),

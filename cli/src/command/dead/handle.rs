@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use arqon_proto::{limits::DEAD_LETTER_COUNT_MAX, wire};
 use serde_json::json;
-use tonic::Code;
 
 use super::{Selection, entry};
 use crate::connect::ConnectControl;
@@ -74,9 +73,8 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
         confirm::confirm(&format!("{what} {counted} of {}?", args.topic)).map_err(|error| error.at(&counted))?;
     }
     let mut done = 0;
-    let mut failure = None;
     let mut refusals = Vec::new();
-    'partitions: for (partition, offsets) in selected {
+    for (partition, offsets) in selected {
         for offsets in offsets.chunks(DEAD_LETTER_COUNT_MAX) {
             let request = wire::HandleDeadLettersRequest {
                 topic: args.topic.clone(),
@@ -86,26 +84,14 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
                 lists_refusals: true,
             };
             let request = control.request(request);
-            match control.client().handle_dead_letters(request).await {
-                Ok(handled) => {
-                    let handled = handled.into_inner();
-                    done += u64::from(handled.count);
-                    refusals.extend(handled.refusals.into_iter().map(|it| arqon_sdk::Error::from(it).to_string()));
-                }
-                // Older nodes fail a request with a refused job, which does not hold up the others.
-                Err(error) if matches!(error.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
-                    failure.get_or_insert(error);
-                }
-                Err(error) => {
-                    failure = Some(error);
-                    break 'partitions;
-                }
-            }
+            let handled = control.client().handle_dead_letters(request).await.map_err(|error| {
+                let progress = format!(" (at least {done} of {count} were processed; see `arqon dead list`)");
+                Failure::from(error).followed_by(progress)
+            })?;
+            let handled = handled.into_inner();
+            done += u64::from(handled.count);
+            refusals.extend(handled.refusals.into_iter().map(|it| arqon_sdk::Error::from(it).to_string()));
         }
-    }
-    if let Some(error) = failure {
-        let progress = format!(" (at least {done} of {count} were processed; see `arqon dead list`)");
-        return Err(Failure::from(error).followed_by(progress));
     }
     // The error names the first.
     refusals.iter().skip(1).for_each(|refusal| eprintln!("arqon: {}", crate::command::job::escaped(refusal)));

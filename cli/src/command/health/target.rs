@@ -57,8 +57,7 @@ impl Target {
     /// Reads only the admin port's keys, so that a mistake elsewhere in the file does not fail a running process's probe.
     pub fn of_config(file: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(file).map_err(|error| format!("cannot be read: {error}"))?;
-        let table = text.trim_start_matches('\u{feff}').parse::<Table>();
-        let table = table.map_err(|error| format!("is not TOML: {}", error.message()))?;
+        let table = text.parse::<Table>().map_err(|error| format!("is not TOML: {}", error.message()))?;
         let has = |key| table.contains_key(key);
         let keys = if has("cluster") {
             NODE

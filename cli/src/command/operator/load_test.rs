@@ -81,7 +81,7 @@ pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     // An empty change shows whether the record could be stored.
     change_version(&mut control, args.operator.change()).await?;
     let topic = wait_for_queue(&args, &mut control).await?;
-    // Scripts for 0.4.0, which had no named apps, expect a test with handovers to be recorded.
+    // Only the task of a named app needs --step-only to record a test with handovers.
     let allows_handovers = args.step_only || !is_part_of_app(&args.operator, &mut control).await?;
     let operator = args.operator.clone();
     let job_count = args.count;
@@ -132,7 +132,7 @@ fn read_samples(path: &Path) -> Result<Vec<Bytes>, Failure> {
             size_max >> 10
         )));
     }
-    let text = files::decode(&bytes).map_err(invalid)?;
+    let text = arqon_proto::decode_text(&bytes).map_err(invalid)?;
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     let samples: Vec<_> = lines.map(|line| Bytes::copy_from_slice(line.as_bytes())).collect();
     match samples.len() {

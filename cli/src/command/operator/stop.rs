@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{ALL_RIGS, Feature, wire, wire::frame::Body};
+use arqon_proto::{ALL_RIGS, wire, wire::frame::Body};
 use arqon_sdk::Client;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -54,9 +54,6 @@ pub(super) fn subject(name: &str) -> &str {
 async fn queue_problem(client: &Client, name: &str) -> Option<&'static str> {
     match timeout(LOOK_UP_TIMEOUT, client.describe_topic(name)).await.ok()? {
         Ok(topic) if !topic.exclusive => Some("it is not exclusive; use `arqon queue pause`"),
-        Ok(topic) if topic.format < Feature::RigStops.format() => {
-            Some("the cluster is too old; stop its operator type")
-        }
         Err(error) if error.code() == Some(wire::ErrorCode::TargetNotFound) => Some("it does not exist"),
         _ => None,
     }
@@ -108,7 +105,12 @@ async fn send_stop(client: &Client, name: &str, now: bool, reason: &str) -> Resu
             Err(Failure::from(error)
                 .followed_by("; NOTHING WAS STOPPED; name an operator type of `arqon operator list`"))
         }
-        Err(error) if error.code() == Some(wire::ErrorCode::AuthorizationDenied) => {
+        Err(error)
+            if matches!(
+                error.code(),
+                Some(wire::ErrorCode::AuthorizationDenied | wire::ErrorCode::UnsupportedVersion)
+            ) =>
+        {
             Err(Failure::from(error).followed_by("; NOTHING WAS STOPPED"))
         }
         status => Ok(status?),
@@ -161,10 +163,6 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
     }
     if !queues.is_empty() && !target.json {
         eprintln!("the stop holds {} for workers of every type", queues.join(", "));
-    } else if *silent && queues.is_empty() && kind != ALL_RIGS && !kind.contains('.') {
-        eprintln!(
-            "arqon: warning: the stop may not hold these rigs for other types; repeat it after the upgrade to 0.5.0"
-        );
     }
     if *silent || !now {
         return Ok(());
@@ -193,11 +191,9 @@ fn doubts(kind: &str, status: &wire::StopStatus) -> Vec<String> {
         doubts.push(match (confirmed.is_empty(), unconfirmed.is_empty()) {
             (_, false) => format!("no confirmation from {}", names(unconfirmed)),
             (true, true) if kind == ALL_RIGS => "the tenant has no exclusive queue; check the token".to_owned(),
-            (true, true) if kind.ends_with(".jobs") => {
-                format!("{kind} is no exclusive queue, or the node is older than 0.5.0")
-            }
+            (true, true) if kind.ends_with(".jobs") => format!("{kind} is no exclusive queue"),
             (true, true) => format!("no operator of type {kind} is running; check the name with `arqon operator list`"),
-            (false, true) => "the node is too old to check the log for open pulses; upgrade the cluster".to_owned(),
+            (false, true) => "the node did not check the log for open pulses".to_owned(),
         });
     }
     doubts

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{InputKind, lines::lines, verdict_name};
 use crate::command::consume::printable;
-use crate::files::{decode, file_failed};
+use crate::files::file_failed;
 use crate::{Failure, output};
 
 /// Arguments of `arqon overseer check`.
@@ -75,7 +75,7 @@ fn read(file: &Path) -> Result<String, Failure> {
     } else {
         bytes = fs::read(file).map_err(|error| file_failed(file, &error))?;
     }
-    decode(&bytes).map_err(|problem| Failure::failed(problem).at(file.display()))
+    Ok(arqon_proto::decode_text(&bytes).map_err(|problem| Failure::failed(problem).at(file.display()))?.into_owned())
 }
 
 fn verdict_index(verdict: &Verdict) -> usize {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arqon_proto::{DecodeError, RecordLimit, TopicClass, limits, wire};
 use bytes::Bytes;
+use encoding_rs::{Encoding, UTF_8, UTF_16LE};
 use serde::de::IgnoredAny;
 use tokio::fs::File;
 use tokio::io::{
@@ -32,19 +33,8 @@ pub(super) enum Format {
     Whole,
 }
 
-/// A byte order mark.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ByteOrderMark {
-    Utf8,
-    Utf16Le,
-    Utf16Be,
-}
-
-const MARKS: [(&[u8], ByteOrderMark); 3] = [
-    (b"\xef\xbb\xbf", ByteOrderMark::Utf8),
-    (b"\xff\xfe", ByteOrderMark::Utf16Le),
-    (b"\xfe\xff", ByteOrderMark::Utf16Be),
-];
+/// The size of the longest byte order mark.
+const MARK_SIZE_MAX: u64 = 3;
 
 /// How large a payload may be. Little more than that is read, so that an endless line cannot exhaust memory.
 #[derive(Clone, Debug)]
@@ -87,7 +77,8 @@ pub(super) struct Input {
     reader: Box<dyn AsyncBufRead + Send + Unpin>,
     format: Format,
     limit: SizeLimit,
-    mark: Option<ByteOrderMark>,
+    /// From the byte order mark. Lines in UTF-8 are not decoded, so they may be binary.
+    encoding: &'static Encoding,
     /// The number of the last line read, from 1.
     number: u64,
 }
@@ -123,7 +114,13 @@ impl Input {
     }
 
     fn new(reader: impl AsyncRead + Send + Unpin + 'static, format: Format, limit: SizeLimit) -> Self {
-        Self { reader: Box::new(BufReader::with_capacity(BUFFER_SIZE, reader)), format, limit, mark: None, number: 0 }
+        Self {
+            reader: Box::new(BufReader::with_capacity(BUFFER_SIZE, reader)),
+            format,
+            limit,
+            encoding: UTF_8,
+            number: 0,
+        }
     }
 
     /// Validates JSON input that can only be read once, spooling it to a temporary file.
@@ -179,20 +176,18 @@ impl Input {
 
     /// The next line, without its line ending or a byte order mark. UTF-16 is converted to UTF-8.
     async fn line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        let mut line = Vec::new();
         if self.number == 0 {
-            (self.mark, line) = read_mark(&mut self.reader).await.map_err(unreadable)?;
+            self.read_mark().await.map_err(unreadable)?;
         }
-        let has_line = match self.mark {
-            Some(ByteOrderMark::Utf16Le) => self.utf_16_line(&mut line, u16::from_le_bytes).await?,
-            Some(ByteOrderMark::Utf16Be) => self.utf_16_line(&mut line, u16::from_be_bytes).await?,
-            _ => {
-                // Allow for the line ending.
-                let mut limited = (&mut self.reader).take(self.limit.size_max as u64 + 2);
-                limited.read_until(b'\n', &mut line).await.map_err(unreadable)? > 0
-            }
-        };
-        if !has_line && line.is_empty() {
+        let mut line = Vec::new();
+        if self.encoding == UTF_8 {
+            // Allow for the line ending.
+            let mut limited = (&mut self.reader).take(self.limit.size_max as u64 + 2);
+            limited.read_until(b'\n', &mut line).await.map_err(unreadable)?;
+        } else {
+            line = self.utf_16_line().await?.into_bytes();
+        }
+        if line.is_empty() {
             return Ok(None);
         }
         self.number += 1;
@@ -207,20 +202,15 @@ impl Input {
             let failure = if is_complete { self.limit.exceeded(line.len()) } else { self.measure(&line).await };
             return Err(failure.at(format_args!("line {}", self.number)));
         }
-        if let Some(name) = wide(&line).filter(|_| self.number == 1) {
-            let advice = format!("convert it with `iconv -f {name} -t UTF-8`, or publish it unchanged with --whole");
-            return Err(Failure::failed(format!("the input is UTF-16 without a byte order mark; {advice}")));
-        }
         Ok(Some(line))
     }
 
     /// The error for an oversized payload that starts with `read`. Skips the rest of it to report its true size.
     async fn measure(&mut self, read: &[u8]) -> Failure {
-        let is_utf_16 = matches!(self.mark, Some(ByteOrderMark::Utf16Le | ByteOrderMark::Utf16Be));
         let mut size = read.len();
         let mut last = read.last().copied();
         let deadline = Instant::now() + MEASURE_TIMEOUT;
-        while !is_utf_16
+        while self.encoding == UTF_8
             && Instant::now() < deadline
             && let Ok(Ok(buffer)) = timeout_at(deadline, self.reader.fill_buf()).await
         {
@@ -236,23 +226,31 @@ impl Input {
         Failure::failed(self.limit.exceeded(size).to_string().replacen("has", "has at least", 1))
     }
 
-    /// Reads a line of UTF-16, including its line ending. Returns whether there was one.
-    async fn utf_16_line(&mut self, line: &mut Vec<u8>, unit: fn([u8; 2]) -> u16) -> Result<bool, Failure> {
-        let mut units = Vec::new();
-        while units.len() <= self.limit.size_max + 1 && units.last() != Some(&u16::from(b'\n')) {
-            if self.reader.fill_buf().await.map_err(unreadable)?.is_empty() {
-                break;
-            }
-            let mut pair = [0; 2];
-            self.reader.read_exact(&mut pair).await.map_err(|_| self.damaged())?;
-            units.push(unit(pair));
-        }
-        line.extend(String::from_utf16(&units).map_err(|_| self.damaged())?.into_bytes());
-        Ok(!units.is_empty())
+    /// Consumes the byte order mark, if any. It stops at a line ending, so that a short line in an open pipe is not held
+    /// back until the next one arrives.
+    async fn read_mark(&mut self) -> io::Result<()> {
+        let mut start = Vec::new();
+        (&mut self.reader).take(MARK_SIZE_MAX).read_until(b'\n', &mut start).await?;
+        let (encoding, mark_size) = Encoding::for_bom(&start).unwrap_or((UTF_8, 0));
+        let rest = std::mem::replace(&mut self.reader, Box::new(tokio::io::empty()));
+        self.reader = Box::new(io::Cursor::new(start.split_off(mark_size)).chain(rest));
+        self.encoding = encoding;
+        Ok(())
     }
 
-    fn damaged(&self) -> Failure {
-        Failure::failed("invalid UTF-16; save the input as UTF-8").at(format_args!("line {}", self.number + 1))
+    /// Reads a line of UTF-16, including its line ending.
+    async fn utf_16_line(&mut self) -> Result<String, Failure> {
+        let ending = if self.encoding == UTF_16LE { b"\n\0" } else { b"\0\n" };
+        let mut bytes = Vec::new();
+        while bytes.len() / 2 <= self.limit.size_max + 1 && !bytes.ends_with(ending) {
+            if (&mut self.reader).take(2).read_to_end(&mut bytes).await.map_err(unreadable)? < 2 {
+                break;
+            }
+        }
+        let line = self.encoding.decode_without_bom_handling_and_without_replacement(&bytes);
+        line.map(String::from).ok_or_else(|| {
+            Failure::failed("invalid UTF-16; save the input as UTF-8").at(format_args!("line {}", self.number + 1))
+        })
     }
 
     /// Validates the last line read as JSON. Returns `false` if it is blank.
@@ -270,37 +268,6 @@ impl Input {
                 rejected(format!("invalid JSON: {problem} at column {}", error.column()))
             }
         }
-    }
-}
-
-/// Reads a byte order mark, or else returns the bytes consumed from the line. It reads one byte at a time, so that a
-/// short line in an open pipe is not held back until the next one arrives.
-async fn read_mark(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Option<ByteOrderMark>, Vec<u8>)> {
-    let mut start = Vec::new();
-    while let Some(byte) = reader.fill_buf().await?.first() {
-        start.push(*byte);
-        if !MARKS.iter().any(|(mark, _)| mark.starts_with(&start)) {
-            start.pop();
-            break;
-        }
-        reader.consume(1);
-        if let Some((_, mark)) = MARKS.iter().find(|(mark, _)| *mark == start) {
-            return Ok((Some(*mark), Vec::new()));
-        }
-    }
-    Ok((None, start))
-}
-
-/// Detects Latin text in UTF-16 without a byte order mark, and returns the encoding. The line may have been cut before
-/// or after the zero byte of its line ending.
-fn wide(line: &[u8]) -> Option<&'static str> {
-    let is_zero = |first: usize| line.iter().skip(first).step_by(2).all(|byte| *byte == 0);
-    let is_text = |first: usize| line.iter().skip(first).step_by(2).all(|byte| *byte != 0);
-    match line.len() {
-        0..4 => None,
-        _ if is_zero(1) && is_text(0) => Some("UTF-16LE"),
-        _ if is_zero(0) && is_text(1) => Some("UTF-16BE"),
-        _ => None,
     }
 }
 
@@ -366,12 +333,12 @@ mod tests {
         ] {
             assert_eq!(payloads(&input, Format::Lines).await.unwrap(), ["Größe", "", "👩 10€"]);
         }
-        for input in [&b"\xff\xfea\0\n"[..], b"\xff\xfe\x00\xd8\n\0", b"a\0b\0\n\0", b"\0a\0b\0\n"] {
+        for input in [&b"\xff\xfea\0\n"[..], b"\xff\xfe\x00\xd8\n\0"] {
             let error = payloads(input, Format::Lines).await.unwrap_err().to_string();
             assert!(error.contains("UTF-16"), "{error}");
         }
         // A partial byte order mark is part of the line, and binary data is unchanged.
-        for line in [&b"\xef\xbbx"[..], b"\xef", b"\xff\xff", b"\x00\x01\x02", b"a\0b"] {
+        for line in [&b"\xef\xbbx"[..], b"\xef", b"\xff\xff", b"\x00\x01\x02", b"a\0b\0"] {
             assert_eq!(payloads(&[line, b"\nx"].concat(), Format::Lines).await.unwrap(), [line, b"x"]);
         }
         assert_eq!(payloads(b"\xef\xbb\xbfa", Format::Whole).await.unwrap(), [&b"\xef\xbb\xbfa"[..]]);

@@ -125,19 +125,9 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     warning
         .iter()
         .for_each(|warning| eprintln!("arqon: warning: revoking {description} may have no effect: {warning}"));
-    // Up to format 18, a revocation ends after 366 days unless it names a time, and up to 0.5.0 even then.
-    let is_cut = args.expires.map_or(!revocation.open_ended, |expires| revocation.until < seconds(Some(expires)));
-    let limit = is_cut.then(|| {
-        format!(
-            "the revocation is kept only until {}, and tokens that last longer then work again; finish the upgrade \
-             and repeat the command",
-            format_time(revocation.until * 1_000)
-        )
-    });
-    limit.iter().for_each(|limit| eprintln!("arqon: warning: {limit}"));
     if args.common.json {
         let mut document = document(&revocation);
-        document["warning"] = warning.or(limit).into();
+        document["warning"] = warning.into();
         document["unconfirmed_nodes"] = unconfirmed_nodes.into();
         return output::json(&document);
     }

@@ -11,9 +11,7 @@ use arqon_proto::{Compression, quantity::parse_size, wire};
 
 use self::plan::Plan;
 use super::compaction::{self, CompactionArgs};
-use super::{
-    UnprocessedJobs, check_key_order, companions, description, growth, print_key_order, retention, unprocessed_jobs,
-};
+use super::{UnprocessedJobs, companions, description, growth, print_key_order, retention, unprocessed_jobs};
 use crate::connect::{ConnectControl, Control};
 use crate::safeguard::{self, Safeguard};
 use crate::time::{millis, parse_duration};
@@ -153,7 +151,6 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         return Err(Failure::usage(format!("{flag} applies only to a topic that was created with --compact")));
     }
     change.compaction = current.map(|current| args.compaction.applied_to(current));
-    before.description.iter().try_for_each(|before| check_key_order(args.keep_key_order == Some(true), before))?;
     let plan = Plan::new(&mut control, &change, &before, args.safeguard.dry_run).await?;
     if args.safeguard.dry_run {
         return print_dry_run(&args, &mut control, &before, &plan).await;
@@ -170,7 +167,6 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     // If the old settings are unknown, this only warns.
     let raised =
         companions::raise_retention(&mut control, before.description.as_ref().unwrap_or(&topic), &change).await;
-    check_applied(&args, &topic)?;
     let at_risk = warn_of_moved_keys(&args, &mut control, &before, &topic).await;
     if args.replication.is_some() && !args.no_wait {
         topic = wait::replicas(&mut control, &topic).await?;
@@ -214,22 +210,6 @@ async fn print_dry_run(
     }
     plan.lines.iter().try_for_each(output::line)?;
     safeguard::print_dry_run(&plan.deletions, None)
-}
-
-/// Fails if an older node has ignored a flag.
-fn check_applied(args: &AlterArgs, topic: &wire::TopicDescription) -> Result<(), Failure> {
-    check_key_order(args.keep_key_order == Some(true), topic)?;
-    super::check_compression(args.compression, topic)?;
-    super::check_message_size(args.max_message_size, topic)?;
-    for (flag, is_ignored) in [
-        ("--strict-retention", args.strict_retention.is_some_and(|wanted| wanted != topic.strict_retention)),
-        ("--replication", args.replication.is_some_and(|wanted| wanted != topic.replication)),
-    ] {
-        if is_ignored {
-            return Err(Failure::failed(format!("UPGRADE_UNFINISHED: the node's version has ignored {flag}")));
-        }
-    }
-    Ok(())
 }
 
 async fn warn_of_moved_keys(

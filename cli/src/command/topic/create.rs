@@ -123,31 +123,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     }
     let name = config.name.clone();
     let request = control.request(wire::CreateTopicRequest { config: Some(config) });
-    let mut topic = match control.client().create_topic(request).await {
-        // An older node ignores the compaction, and then misses a retention limit.
-        Err(refusal) if args.compact && refusal.message().contains("needs a retention limit") => {
-            return Err(Failure::failed("--compact: the node runs an older version; upgrade the cluster"));
-        }
-        created => created?.into_inner(),
-    };
-    super::check_key_order(args.keep_key_order, &topic)?;
-    super::check_compression(args.compression, &topic)?;
-    super::check_message_size(args.max_message_size, &topic)?;
-    if args.partitioner != topic.partitioner() {
-        return Err(Failure::failed(format!(
-            "{name} was created with the partitioner xxh3, because the node runs an older version; delete the topic and upgrade the cluster"
-        )));
-    }
-    if args.compact && topic.compaction.is_none() {
-        return Err(Failure::failed(format!(
-            "{name} was created, but is not compacted, because the node runs an older version; delete the topic and upgrade the cluster"
-        )));
-    }
-    if args.exclusive && !topic.exclusive {
-        return Err(Failure::failed(format!(
-            "{name} was created, but is not exclusive, because the node runs an older version; delete the topic and upgrade the cluster"
-        )));
-    }
+    let mut topic = control.client().create_topic(request).await?.into_inner();
     if args.unworked_jobs == UnprocessedJobs::Drop {
         let change = wire::AlterTopicRequest { topic: name, keeps_unworked: Some(false), ..Default::default() };
         let request = control.request(change);

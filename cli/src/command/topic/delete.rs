@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 
 use arqon_admin::{Deletions, stored_events, warning_of};
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{TopicClass, wire};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -34,8 +34,6 @@ pub struct DeleteArgs {
 struct TopicContents {
     topic: String,
     id: bytes::Bytes,
-    /// The cluster's.
-    format: u32,
     /// `None` if some leaders did not respond.
     events: Option<u64>,
     groups: Vec<String>,
@@ -57,15 +55,7 @@ impl TopicContents {
         groups.dedup();
         let has_artifacts = !topic.artifacts_of.is_empty();
         let events = stored_events(status);
-        Self {
-            topic: topic.topic,
-            id: topic.topic_id,
-            format: topic.format,
-            events,
-            groups,
-            has_artifacts,
-            ..Self::default()
-        }
+        Self { topic: topic.topic, id: topic.topic_id, events, groups, has_artifacts, ..Self::default() }
     }
 
     /// For example, `demo.jobs (12 events; groups a, b)`.
@@ -118,7 +108,7 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     let (mut also_deleted, mut kept): (Vec<_>, Vec<_>) =
         companions.into_iter().partition(|companion| args.all && companion.used_by.is_none());
     let also_replaced = kept.iter().map(|it| it.topic.clone()).filter(|it| topic.restored_with.contains(it)).collect();
-    let undo = Undo::of(&mut control, &args.topic, also_replaced, topic.format >= Feature::HeldTime.format()).await;
+    let undo = Undo::of(&mut control, &args.topic, also_replaced).await;
     let mut deletions = Deletions::default();
     std::iter::once(&topic).chain(&also_deleted).for_each(|it| deletions.add(&it.topic, it.events));
     if args.safeguard.dry_run {

@@ -12,7 +12,7 @@ pub(super) fn lines(topic: &wire::TopicDescription) -> Vec<String> {
     let Some(growth) = &topic.growth else { return Vec::new() };
     let count = topic.partitions.len() as u32;
     let cause = if growth.older_workers {
-        ", because workers of 0.4.0 or earlier, behind such a Shield or in a Kafka share group see no others"
+        ", because some workers, such as those in a Kafka share group, see no others"
     } else if growth.spread_partitions < count {
         "; the others are not ready yet"
     } else {

@@ -61,7 +61,7 @@ pub async fn undelete(args: UndeleteArgs) -> Result<(), Failure> {
     let name = &args.topic;
     if args.cancel {
         let request = control.request(wire::CancelTopicRestoreRequest { topic: name.clone() });
-        let status = control.client().cancel_topic_restore(request).await.map_err(failure)?.into_inner();
+        let status = control.client().cancel_topic_restore(request).await?.into_inner();
         if status.phase() == Phase::Done {
             return Err(Failure::failed(format!("{name} is already restored")));
         }
@@ -72,7 +72,7 @@ pub async fn undelete(args: UndeleteArgs) -> Result<(), Failure> {
         Some(status) => status.clone(),
         None => {
             let request = control.request(wire::RestoreTopicRequest { dry_run: true, ..request_of(&args)? });
-            control.client().restore_topic(request).await.map_err(failure)?.into_inner()
+            control.client().restore_topic(request).await?.into_inner()
         }
     };
     print_plan(&args, &plan)?;
@@ -127,14 +127,6 @@ fn request_of(args: &UndeleteArgs) -> Result<wire::RestoreTopicRequest, Failure>
     })
 }
 
-fn failure(status: Status) -> Failure {
-    if status.code() == Code::Unimplemented {
-        let advice = "upgrade all nodes and run `arqon cluster finish-upgrade`";
-        return Failure::failed(format!("UPGRADE_UNFINISHED: the node's version cannot restore a topic; {advice}"));
-    }
-    status.into()
-}
-
 fn is_transient(status: &Status) -> bool {
     status.code() == Code::Unavailable || status.source().is_some()
 }
@@ -154,7 +146,7 @@ async fn running(control: &mut Control, args: &UndeleteArgs) -> Result<Option<To
         match describe(control, &args.topic).await {
             Err(status) if is_transient(&status) && began.elapsed() < ELECTION_TIMEOUT => sleep(POLL_INTERVAL).await,
             Err(status) if status.code() == Code::NotFound => return Ok(None),
-            outcome => break outcome.map_err(failure)?,
+            outcome => break outcome?,
         }
     };
     match latest.phase() {
@@ -187,7 +179,7 @@ async fn start(control: &mut Control, request: wire::RestoreTopicRequest) -> Res
         let attempt = control.request(request.clone());
         match control.client().restore_topic(attempt).await {
             Err(status) if is_transient(&status) && began.elapsed() < OUTAGE_TIMEOUT => sleep(POLL_INTERVAL).await,
-            outcome => return outcome.map(drop).map_err(failure),
+            outcome => return outcome.map(drop).map_err(Failure::from),
         }
     }
 }
@@ -215,7 +207,7 @@ async fn wait_until_done(control: &mut Control, name: &str, plan: &TopicRestoreS
     };
     bar.finish_and_clear();
     let unknown = format!("; the restore may still finish, and `arqon topic undelete {name}` waits for it");
-    let status = outcome.map_err(|status| failure(status).followed_by(unknown))?;
+    let status = outcome.map_err(|status| Failure::from(status).followed_by(unknown))?;
     match status.phase() {
         Phase::Done if status.backup_time_ms == plan.backup_time_ms => Ok(status.warnings),
         Phase::Done => Err(Failure::failed(format!("another command has restored backup {}", status.backup_number))),

@@ -5,7 +5,6 @@ use std::time::Duration;
 use arqon_proto::wire;
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use tonic::Code;
 
 use crate::Failure;
 use crate::connect::Control;
@@ -19,7 +18,7 @@ pub(super) enum Undo {
         backup: wire::TopicBackupStatus,
         /// The kept topics that a restore replaces too.
         also_replaced: Vec<String>,
-        /// Whether the deletion waits for a last backup, and warns if it gets none.
+        /// Whether the deletion takes a last backup. False once that has failed.
         backs_up_first: bool,
     },
     Impossible(String),
@@ -28,24 +27,16 @@ pub(super) enum Undo {
 
 impl Undo {
     /// Asks the cluster about a topic that still exists.
-    pub(super) async fn of(
-        control: &mut Control,
-        topic: &str,
-        also_replaced: Vec<String>,
-        backs_up_first: bool,
-    ) -> Self {
+    pub(super) async fn of(control: &mut Control, topic: &str, also_replaced: Vec<String>) -> Self {
         let request = control.request(wire::DescribeTopicBackupRequest { topic: topic.to_owned() });
         let Ok(answer) = timeout(TIMEOUT, control.client().describe_topic_backup(request)).await else {
             return Self::Unknown("the node did not answer in time".to_owned());
         };
         match answer.map(tonic::Response::into_inner) {
-            Ok(backup) if backup.backup_number > 0 || (backs_up_first && backup.until_ms > 0) => {
-                Self::Possible { backup, also_replaced, backs_up_first }
+            Ok(backup) if backup.backup_number > 0 || backup.until_ms > 0 => {
+                Self::Possible { backup, also_replaced, backs_up_first: true }
             }
             Ok(backup) => Self::Impossible(backup.problem),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Self::Impossible("the node's version cannot restore a topic".to_owned())
-            }
             Err(status) => Self::Unknown(Failure::from(status).to_string()),
         }
     }

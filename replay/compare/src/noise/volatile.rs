@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use time::{Date, Month};
+
 use super::{
     deviation::{Aspect, Deviation, label},
     series::{Row, Series},
@@ -103,12 +105,9 @@ pub(super) fn parse_time(text: &str) -> Option<f64> {
         _ => return None,
     };
     let seconds = if rest.is_empty() { 0.0 } else { parse_time_of_day(rest.strip_prefix(['T', ' '])?)? };
-    let is_valid = (1..=12).contains(&month) && (1..=31).contains(&day);
-    // A year that starts in March ends with its leap day.
-    let year = year - i32::from(month < 3);
-    let month = (month + 9) % 12;
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
-    is_valid.then_some(f64::from(days) * DAY_SECONDS + seconds)
+    let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
+    let date = Date::from_calendar_date(year, month, u8::try_from(day).ok()?).ok()?;
+    Some(date.midnight().as_utc().unix_timestamp() as f64 + seconds)
 }
 
 fn parse_time_of_day(text: &str) -> Option<f64> {

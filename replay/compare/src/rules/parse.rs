@@ -46,7 +46,7 @@ impl Source<'_> {
 }
 
 pub(super) fn parse(text: &str, file: &str, keys: &'static [&'static str]) -> Result<Vec<Rule>, RulesError> {
-    let source = Source { text: text.strip_prefix('\u{feff}').unwrap_or(text), file };
+    let source = Source { text, file };
     let document = DeTable::parse(source.text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         source.error(at, "", error.message())

@@ -395,7 +395,7 @@ impl Tracer {
         if step.headers.get(STEP_OF_HEADER).is_some_and(|id| id == link.id) {
             return Ok(Some(parent));
         }
-        // Shared steps, and those of older workers, have no mark.
+        // Shared steps, and steps in older records, have no mark.
         let Some(result) = self.result_of(&parent).await? else { return Ok(None) };
         let Some(next) = self.next_step(&result).await? else { return Ok(None) };
         let joined = self.members_of(&next).await?.unwrap_or_default();

@@ -93,8 +93,9 @@ impl Kafka {
     pub fn anonymous_token(&self) -> Result<Option<String>, ConfigError> {
         let Some(file) = &self.anonymous_token_file else { return Ok(None) };
         warn_if_public(file);
-        match std::fs::read_to_string(file) {
-            Ok(text) => Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned())),
+        let bytes = std::fs::read(file).map_err(|error| error.to_string());
+        match bytes.and_then(|bytes| Ok(arqon_proto::decode_text(&bytes)?.trim().to_owned())) {
+            Ok(token) => Ok(Some(token)),
             Err(cause) => reject("kafka.anonymous_token_file", format!("{} cannot be read: {cause}", file.display())),
         }
     }

@@ -3,7 +3,7 @@
 use arqon_admin::Deletions;
 use arqon_admin::apply::{TopicChange, preview_alter};
 use arqon_admin::key_order::queue_growth_notes;
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{TopicClass, wire};
 use indicatif::HumanBytes;
 
 use crate::Failure;
@@ -32,14 +32,10 @@ impl Plan {
         let mut plan = Self::default();
         plan.deletions.add_alteration(control, change).await;
         let Some(topic) = &before.description else { return Ok(plan) };
-        check_format(change, topic)?;
         let is_queue = topic.class == TopicClass::Jobs.name();
-        let may_grow = topic.format >= Feature::QueueGrowth.format();
-        let is_empty = topic.growth.is_none()
-            && before.leaders.iter().all(|it| it.log_end <= if may_grow { 0 } else { it.log_start });
-        let grown_count = change
-            .partitions
-            .filter(|count| is_queue && may_grow && !is_empty && *count as usize > topic.partitions.len());
+        let is_empty = topic.growth.is_none() && before.leaders.iter().all(|it| it.log_end == 0);
+        let grown_count =
+            change.partitions.filter(|count| is_queue && !is_empty && *count as usize > topic.partitions.len());
         if change.spread_keys {
             plan.spread_keys(change, topic, &before.leaders, is_dry_run)?;
         } else if is_dry_run || change.replication.is_some() || grown_count.is_some() {
@@ -112,7 +108,7 @@ impl Plan {
             }
             // These jobs may end while producers wait.
             self.lines.extend(growth::job_blockers(topic, leaders));
-            self.lines.push("not checked: an unreachable node or an idle older client also blocks this".to_owned());
+            self.lines.push("not checked: an unreachable node also blocks this".to_owned());
         }
         self.question = Some(format!("This spreads the keys of {name}, and cannot be undone."));
         Ok(())
@@ -124,22 +120,4 @@ async fn size(control: &mut Control, topic: &str) -> Option<u64> {
     let status = super::status(control, topic).await.ok()?;
     let size = status.leaders.iter().map(|leader| leader.size).sum();
     (status.leaders.len() == status.description?.partitions.len()).then_some(size)
-}
-
-/// An older node would ignore these fields.
-fn check_format(change: &wire::AlterTopicRequest, topic: &wire::TopicDescription) -> Result<(), Failure> {
-    for (flag, is_set, feature) in [
-        ("--replication", change.replication.is_some(), Feature::ReplicationChanges),
-        ("--spread-keys", change.spread_keys, Feature::QueueGrowth),
-        ("--release-retention", change.release_retention, Feature::TopicRestores),
-    ] {
-        let needed = feature.format();
-        if is_set && topic.format < needed {
-            return Err(Failure::failed(format!(
-                "UPGRADE_UNFINISHED: {flag} needs cluster format {needed}; upgrade all nodes and run `arqon cluster \
-                 finish-upgrade`"
-            )));
-        }
-    }
-    Ok(())
 }
