@@ -106,7 +106,7 @@ async fn checkpoint_format_is_unchanged() {
     let mut machine = Machine::open(Box::new(opaque.clone()), log, InstalledSlot::default(), readable, halt).unwrap();
     assert_eq!(opaque.checkpoint(), state);
     assert_eq!((machine.next_index(), machine.members()), (91, &membership()));
-    let expected = Readable { index: Some(RaftIndex(90)), term: Term(4), next_offset: Offset(77) };
+    let expected = Readable { index: Some(RaftIndex(90)), term: Term(4), next_offset: Offset(77), may_serve: true };
     assert_eq!(*published.borrow(), expected);
     assert_eq!(machine.encode_checkpoint().unwrap(), bytes);
 }

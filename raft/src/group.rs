@@ -73,8 +73,9 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Whether this replica leads.
     pub is_leader: bool,
-    /// Whether this replica is the leader, has applied an entry of its own term (so its state is complete), and has
-    /// not started a leadership transfer. Requests may be accepted only while this is true.
+    /// Whether this replica is the leader, has applied an entry of its own term (so its state is complete), has a
+    /// state that [may serve](StateMachine::may_serve), and has not started a leadership transfer. Requests may be accepted
+    /// only while this is true.
     pub ready: bool,
     /// Last applied entry.
     pub applied: Option<RaftIndex>,
@@ -642,7 +643,7 @@ fn read_status(raft: &Raft, liveness: &Liveness, halt: &HaltState, log: &Log, re
         // A stopped replica never learns of a new leader, so callers would retry a stale one forever.
         leader: metrics.current_leader.and_then(node_of).filter(|_| stopped.is_none()),
         is_leader,
-        ready: is_leader && readable.term == term && !liveness.has_resigned(term.0),
+        ready: is_leader && readable.term == term && readable.may_serve && !liveness.has_resigned(term.0),
         applied: readable.index,
         last: log.last().map(|last| last.index),
         voters: membership.voter_ids().filter_map(node_of).collect(),
@@ -666,7 +667,7 @@ async fn publish_status(
     loop {
         let role = role_of(&server.borrow_and_update());
         let status = read_status(&raft, &liveness, &halt, &log, *readable.borrow_and_update());
-        let waits_for_noop = status.is_leader && !status.ready && !liveness.has_resigned(status.term.0);
+        let is_becoming_ready = status.is_leader && !status.ready && !liveness.has_resigned(status.term.0);
         out.send_if_modified(|old| {
             let changed = (old.term, old.leader, old.is_leader, old.ready, &old.voters, &old.stopped)
                 != (status.term, status.leader, status.is_leader, status.ready, &status.voters, &status.stopped);
@@ -677,8 +678,8 @@ async fn publish_status(
             changed = server.wait_until(|metrics| role_of(metrics) != role) => changed.is_err(),
             // Publish before openraft processes the transfer, which is slow on a slow disk.
             () = liveness.resigned() => false,
-            // Every commit changes this: watched only until the leader's first entry is applied.
-            changed = readable.changed(), if waits_for_noop => changed.is_err(),
+            // Every commit changes this: watched only until the leader is ready.
+            changed = readable.changed(), if is_becoming_ready => changed.is_err(),
             () = halt.halted() => true,
             () = out.closed() => return,
         };

@@ -64,6 +64,12 @@ pub trait StateMachine: Send + 'static {
         1
     }
 
+    /// Whether a leader with this state may serve requests. Until then it is not ready, and its owner must propose the
+    /// entry that makes it so. No later entry may undo that.
+    fn may_serve(&self) -> bool {
+        true
+    }
+
     /// Whether a checkpoint of the current state may be kept until the log is purged up to here.
     fn may_keep_checkpoint(&self) -> bool {
         false
@@ -89,6 +95,8 @@ pub struct Readable {
     pub term: Term,
     /// Offset after the last readable record.
     pub next_offset: Offset,
+    /// See [`StateMachine::may_serve`].
+    pub may_serve: bool,
 }
 
 pub(crate) struct Machine {
@@ -102,6 +110,7 @@ pub(crate) struct Machine {
     applied: Option<LogId>,
     membership: StoredMembership,
     next_offset: Offset,
+    may_serve: bool,
     unsaved_bytes: usize,
     checkpoint_size: usize,
     halt: HaltState,
@@ -129,6 +138,7 @@ impl Machine {
         Self {
             inner: Mutex::new(inner),
             next_offset: Offset(0),
+            may_serve: false,
             halt: HaltState::new(log.group()),
             log,
             reader: None,
@@ -248,16 +258,18 @@ impl Machine {
         self.applied = checkpoint.applied.map(from_wire_log_id);
         self.membership = StoredMembership::new(checkpoint.membership_id.map(from_wire_log_id), membership);
         self.next_offset = Offset(checkpoint.next_offset);
-        self.publish();
-        Ok(())
+        self.publish()
     }
 
-    fn publish(&self) {
+    fn publish(&mut self) -> io::Result<()> {
+        self.may_serve = self.may_serve || self.with_inner("reading the state", |inner| inner.may_serve())?;
         self.readable.send_replace(Readable {
             index: self.applied.as_ref().map(|id| RaftIndex(id.index())),
             term: self.applied.as_ref().map_or(Term(0), |id| position(id).term),
             next_offset: self.next_offset,
+            may_serve: self.may_serve,
         });
+        Ok(())
     }
 
     /// Index of the entry that is applied next.
@@ -398,7 +410,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 tracing::error!(group = self.log.group().0, %error, "stopping the replica");
             })?;
             // Publish before replying, so a client can read its acknowledged write.
-            self.publish();
+            self.publish()?;
             if let Some(responder) = responder {
                 responder.send(Some(applied_entry));
             }

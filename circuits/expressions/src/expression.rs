@@ -44,7 +44,7 @@ impl Expression {
         Self { node: Arc::new(node), rounds_numbers: false, uses }
     }
 
-    /// Whether it uses `event.tombstone`, which versions before cluster format 17 cannot compile.
+    /// Whether it uses `event.tombstone`.
     #[must_use]
     pub fn uses_tombstone(&self) -> bool {
         self.uses.tombstone

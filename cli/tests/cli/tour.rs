@@ -72,7 +72,7 @@ fn a_command_processes_the_jobs_of_a_queue() {
     assert_eq!(reported.contains("development build"), cfg!(debug_assertions), "{reported}");
     let version = reported.split_whitespace().nth(1).unwrap();
     assert_eq!(status["nodes"][0]["program"], version, "a node reports the version of its binary");
-    assert!(reported.contains("between nodes: protocol versions 1 to 2") && version.contains('-'), "{reported}");
+    assert!(reported.contains("between nodes: protocol version 2") && version.contains('-'), "{reported}");
     assert!(succeed(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"").contains("upper: settled to 2"));
     succeed(&mut cluster.arqon(&["topic", "delete", "demo.jobs"]), b"");
     fail(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"", 1);

@@ -231,7 +231,7 @@ impl Worker {
             }
             Behavior::Complete | Behavior::Stall | Behavior::DieAfterResult => {}
         }
-        // Half of the jobs are finished as by a worker of 0.4.0.
+        // Half of the jobs get their result and their ack in separate requests.
         let sends_ack = behavior != Behavior::DieAfterResult && job.offset.is_multiple_of(2);
         let stored = self.result(job, value, sends_ack).await;
         if behavior == Behavior::DieAfterResult {

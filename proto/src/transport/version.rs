@@ -7,7 +7,7 @@ use crate::wire;
 /// Versions that clients speak with a node or a Shield.
 pub const CLIENT_VERSIONS: VersionRange = VersionRange::new(1, 1);
 /// Versions that nodes speak with each other.
-pub const PEER_VERSIONS: VersionRange = VersionRange::new(1, 2);
+pub const PEER_VERSIONS: VersionRange = VersionRange::new(2, 2);
 
 /// The inclusive range of versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

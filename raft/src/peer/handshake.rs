@@ -7,18 +7,8 @@
 //!   proof(HMAC("dial" | transcript)) ──►
 //!                 ◄── ready
 //! ```
-//! The highest common version is used. The transcript is the cluster name, both node ids and both nonces, which binds a
-//! proof to one connection. From version 2 it also includes both version ranges and the connection type.
-//!
-//! A man in the middle who strips version ranges to force a downgrade is detected:
-//!
-//! | stripped | version used | detected by |
-//! |---|---|---|
-//! | the dialler's range | dialler 2, acceptor 1 | the proof, which is for a different version |
-//! | the acceptor's range | acceptor 2, dialler 1 | the same |
-//! | both | version 1 | a marker in the nonce of an acceptor that supports 2 and is asked for 1 |
-//!
-//! The marker works like the one in the server random of RFC 8446, 4.1.3.
+//! The highest common version is used. The transcript is the cluster name, both node ids, both nonces, both version ranges
+//! and the connection type. So a proof is bound to one connection, and a man in the middle cannot force a lower version.
 
 use std::io;
 
@@ -29,11 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::framed::{Body, FrameReader, FrameWriter};
 
-/// The last version whose proofs do not cover the version ranges.
-const UNBOUND_VERSION: u32 = 1;
 const NONCE_SIZE: usize = 32;
-/// Downgrade marker: ends the nonce of an acceptor that supports more than [`UNBOUND_VERSION`] but was offered no more.
-const DOWNGRADE_MARKER: [u8; 8] = *b"ARQNDOWN";
 
 /// The shared cluster secret.
 #[derive(Clone)]
@@ -54,7 +40,6 @@ pub(crate) struct Dialler {
 }
 
 struct Transcript<'a> {
-    version: u32,
     dialler: u64,
     acceptor: u64,
     dial_nonce: &'a [u8],
@@ -83,13 +68,11 @@ impl Secret {
         }
         out.extend_from_slice(&transcript.dialler.to_le_bytes());
         out.extend_from_slice(&transcript.acceptor.to_le_bytes());
-        if transcript.version > UNBOUND_VERSION {
-            for versions in [transcript.dial_versions, transcript.accept_versions] {
-                out.extend_from_slice(&versions.min().to_le_bytes());
-                out.extend_from_slice(&versions.max().to_le_bytes());
-            }
-            out.push(transcript.bulk.into());
+        for versions in [transcript.dial_versions, transcript.accept_versions] {
+            out.extend_from_slice(&versions.min().to_le_bytes());
+            out.extend_from_slice(&versions.max().to_le_bytes());
         }
+        out.push(transcript.bulk.into());
         out
     }
 
@@ -108,7 +91,7 @@ impl Secret {
     fn negotiate(&self, node: NodeId, other: NodeId, theirs: VersionRange) -> io::Result<u32> {
         let ours = self.versions;
         ours.common(theirs).ok_or_else(|| {
-            reject(format!("no common peer protocol: node {node} speaks {ours}, node {other} speaks {theirs}"))
+            reject(format!("no common peer protocol: node {node} speaks {ours}, node {other} speaks {theirs}; upgrade the older one"))
         })
     }
 
@@ -140,7 +123,6 @@ impl Secret {
         let theirs = VersionRange::announced(challenge.version_min, challenge.version_max);
         let version = self.negotiate(node, target, theirs)?;
         let transcript = Transcript {
-            version,
             dialler: node.0,
             acceptor: target.0,
             dial_nonce: &nonce,
@@ -150,21 +132,11 @@ impl Secret {
             bulk,
         };
         self.check("accept", &transcript, &challenge.proof)?;
-        if self.may_be_downgrade(version) && challenge.nonce.ends_with(&DOWNGRADE_MARKER) {
-            return Err(reject(format!(
-                "protocol downgrade detected: the version range sent by node {node} was altered in transit"
-            )));
-        }
         send(writer, Message::Proof(wire::PeerProof { proof: self.prove("dial", &transcript).into() })).await?;
         match receive(reader).await? {
             Message::Ready(_) => Ok(version),
             _ => Err(reject("expected a ready message".into())),
         }
-    }
-
-    /// Whether this may be a downgrade: the peer's range is unauthenticated and this end supports a higher version.
-    fn may_be_downgrade(&self, version: u32) -> bool {
-        version == UNBOUND_VERSION && self.versions.max() > UNBOUND_VERSION
     }
 
     /// Runs the acceptor's side. A rejection is sent to the dialler before it is returned.
@@ -209,11 +181,7 @@ impl Secret {
         let mut nonce = [0u8; NONCE_SIZE];
         #[expect(clippy::disallowed_methods, reason = "a nonce must be unpredictable and unique")]
         rand::rng().fill_bytes(&mut nonce);
-        if self.may_be_downgrade(version) {
-            nonce[NONCE_SIZE - DOWNGRADE_MARKER.len()..].copy_from_slice(&DOWNGRADE_MARKER);
-        }
         let transcript = Transcript {
-            version,
             dialler: hello.node,
             acceptor: node.0,
             dial_nonce: &hello.nonce,
@@ -368,27 +336,23 @@ mod tests {
         }
     }
 
-    // A man in the middle tries to force version 1, whose proofs do not cover the version ranges.
+    // A man in the middle lowers the highest version of either side, or of both.
     #[tokio::test]
     async fn downgrade_in_transit_is_detected() {
-        let both = Secret::new("lab", &[7; 32]);
+        let both = secret_with_versions(&[7; 32], VersionRange::new(2, 3));
         let strip_hello = |message| match message {
-            Message::Hello(hello) => Message::Hello(wire::PeerHello { version_max: 0, ..hello }),
+            Message::Hello(hello) => Message::Hello(wire::PeerHello { version_max: 2, ..hello }),
             other => other,
         };
         let strip_challenge = |message| match message {
-            Message::Challenge(challenge) => {
-                Message::Challenge(wire::PeerChallenge { version_min: 0, version_max: 0, ..challenge })
-            }
+            Message::Challenge(challenge) => Message::Challenge(wire::PeerChallenge { version_max: 2, ..challenge }),
             other => other,
         };
-        for strip in [&strip_hello as &dyn Fn(Message) -> Message, &strip_challenge] {
+        let strip_both = |message| strip_challenge(strip_hello(message));
+        for strip in [&strip_hello as &dyn Fn(Message) -> Message, &strip_challenge, &strip_both] {
             let changed = handshake_through(&both, &both, 2, strip).await;
             assert!(changed.dialled.is_err() && changed.accepted.is_err());
         }
-        let changed = handshake_through(&both, &both, 2, |message| strip_challenge(strip_hello(message))).await;
-        assert!(changed.dialled.unwrap_err().to_string().contains("protocol downgrade detected"));
-        assert!(changed.accepted.is_err());
     }
 
     // The connection type decides how much it may send at once.
@@ -401,73 +365,5 @@ mod tests {
         };
         let changed = handshake_through(&both, &both, 2, flip_bulk).await;
         assert!(changed.dialled.is_err() && changed.accepted.is_err());
-    }
-
-    /// An independent implementation of the version 1 proof, since version 1 binaries are still deployed.
-    fn proof_of_version_1(side: &str, dial_nonce: &[u8], accept_nonce: &[u8]) -> Vec<u8> {
-        let mut transcript = Vec::new();
-        for part in [side.as_bytes(), b"lab", dial_nonce, accept_nonce] {
-            transcript.extend((part.len() as u64).to_le_bytes());
-            transcript.extend(part);
-        }
-        transcript.extend([1u64, 2].map(u64::to_le_bytes).concat());
-        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &[7; 32]), &transcript).as_ref().to_vec()
-    }
-
-    fn connected_pair() -> (Connection, Connection) {
-        let (one, other) = tokio::io::duplex(64 << 10);
-        let pair = |stream| {
-            let (read, write) = tokio::io::split(stream);
-            (FrameReader::new(read), FrameWriter::new(write))
-        };
-        (pair(one), pair(other))
-    }
-
-    type Stream = tokio::io::DuplexStream;
-    type Connection = (FrameReader<tokio::io::ReadHalf<Stream>>, FrameWriter<tokio::io::WriteHalf<Stream>>);
-
-    #[tokio::test]
-    async fn accepts_a_version_1_dialler() {
-        let ((mut read, mut write), (mut accept_read, mut accept_write)) = connected_pair();
-        let ours = Secret::new("lab", &[7; 32]);
-        let dial = async {
-            let nonce = vec![5; NONCE_SIZE];
-            let hello = wire::PeerHello {
-                version: 1,
-                cluster: "lab".into(),
-                node: 1,
-                target_node: 2,
-                nonce: nonce.clone().into(),
-                ..Default::default()
-            };
-            send(&mut write, Message::Hello(hello)).await.unwrap();
-            let Message::Challenge(challenge) = receive(&mut read).await.unwrap() else { panic!("no challenge") };
-            assert_eq!(challenge.proof, proof_of_version_1("accept", &nonce, &challenge.nonce));
-            let proof = proof_of_version_1("dial", &nonce, &challenge.nonce).into();
-            send(&mut write, Message::Proof(wire::PeerProof { proof })).await.unwrap();
-            assert!(matches!(receive(&mut read).await.unwrap(), Message::Ready(_)));
-        };
-        let (accepted, ()) = tokio::join!(ours.accept(&mut accept_read, &mut accept_write, NodeId(2)), dial);
-        assert_eq!(accepted.unwrap().version, 1);
-    }
-
-    #[tokio::test]
-    async fn dials_a_version_1_acceptor() {
-        let ((mut read, mut write), (mut dial_read, mut dial_write)) = connected_pair();
-        let ours = Secret::new("lab", &[7; 32]);
-        let accept = async {
-            let Message::Hello(hello) = receive(&mut read).await.unwrap() else { panic!("no hello") };
-            assert_eq!(hello.version, 1, "a version 1 binary rejects any other number");
-            let nonce = vec![6; NONCE_SIZE];
-            let proof = proof_of_version_1("accept", &hello.nonce, &nonce).into();
-            let challenge = wire::PeerChallenge { nonce: nonce.clone().into(), proof, ..Default::default() };
-            send(&mut write, Message::Challenge(challenge)).await.unwrap();
-            let Message::Proof(proof) = receive(&mut read).await.unwrap() else { panic!("no proof") };
-            assert_eq!(proof.proof, proof_of_version_1("dial", &hello.nonce, &nonce));
-            send(&mut write, Message::Ready(wire::PeerReady {})).await.unwrap();
-        };
-        let dial = ours.dial(&mut dial_read, &mut dial_write, NodeId(1), NodeId(2), false);
-        let (dialled, ()) = tokio::join!(dial, accept);
-        assert_eq!(dialled.unwrap(), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! Enforces `auth.require_approval`: only approved workers get live jobs, get replays with effects, and fire rigs.
 //!
 //! A worker is approved if its token has exactly `execute:TYPE@VERSION`, it acts as that version, and the version is
-//! approved for production. An unapproved worker gets empty responses rather than errors, which older SDKs treat as fatal.
+//! approved for production. An unapproved worker gets empty responses rather than errors, so that it waits for its approval.
 //!
 //! Approval is required if this node's configuration says so, or the recorded settings of any node.
 

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::limits::APP_REQUEST_SIZE_MAX;
 use arqon_proto::{
-    Feature, Need, Session, Verb, check_tenant, limits,
+    Need, Session, Verb, check_tenant, limits,
     wire::{self, App, AppChange, AppPhase, AppVersion, Promotion, metadata_command::Command},
 };
 use arqon_spine_cluster::apps::AppWorkers;
@@ -36,7 +36,7 @@ fn authorize_queues(session: &Session, queues: &[Promotion]) -> Result<(), Error
 impl OperatorApi {
     /// # Errors
     /// VALIDATION_ERROR: a queue lacks a worker, evidence or an approval, or a canary is in the way or over a limit;
-    /// TARGET_NOT_FOUND; UPGRADE_UNFINISHED; OVERLOADED.
+    /// TARGET_NOT_FOUND; OVERLOADED.
     pub async fn change_app(
         &self,
         session: &Session,
@@ -63,7 +63,6 @@ impl OperatorApi {
         }
         let published = metadata.published();
         let state: &MetadataState = &published.state;
-        state.require_feature(Feature::Apps)?;
         let app = state.app_or_empty(&session.tenant, &request.app);
         app.versions.iter().try_for_each(|version| authorize_queues(session, &version.queues))?;
         let workers = AppWorkers::of(&self.operators, &session.tenant, &request.app);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_archive::check::NAMED_COUNT_MAX;
 use arqon_proto::{
-    Feature, OPERATOR_TOPIC, Session,
+    OPERATOR_TOPIC, Session,
     wire::{self, metadata_command::Command, read_backup_request::Step},
 };
 use arqon_spine_cluster::backup::archive_problems;
@@ -254,7 +254,6 @@ impl ArchiveApi {
             return Err(error(ErrorKind::Overloaded, "the cluster has no metadata leader; retry later"));
         }
         let published = self.router.metadata.published();
-        published.state.require_feature(Feature::Archive)?;
         let mut backup = snapshot(&published.state, self.health.clock.now_ms());
         backup.manifest.iter_mut().for_each(|manifest| manifest.cluster.clone_from(&self.cluster));
         Ok(backup)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{AUDIT_TOPIC, Feature, SYSTEM_TENANT, Session, wire};
+use arqon_proto::{AUDIT_TOPIC, SYSTEM_TENANT, Session, wire};
 use arqon_spine_cluster::{
     audit::{AuditLog, read::FetchAudit},
     routing::{Router, placement},
@@ -19,7 +19,7 @@ pub struct AuditApi {
 
 impl AuditApi {
     /// # Errors
-    /// AUTHORIZATION_DENIED; UPGRADE_UNFINISHED; NOT_LEADER if the topic has no leader.
+    /// AUTHORIZATION_DENIED; NOT_LEADER if the topic has no leader.
     pub async fn read(
         &self,
         session: &Session,
@@ -27,7 +27,6 @@ impl AuditApi {
     ) -> Result<wire::ReadAuditResponse, Error> {
         authorize(session, &request)?;
         self.router.require_started()?;
-        self.router.metadata.published().state.require_feature(Feature::Audit)?;
         let topic = self.router.topic_of(SYSTEM_TENANT, AUDIT_TOPIC)?;
         let placement = placement(&topic, 0)?;
         let fetch =

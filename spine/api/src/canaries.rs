@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::limits::PROMOTION_SIZE_MAX;
-use arqon_proto::{Feature, Need, Session, Verb, limits, wire};
+use arqon_proto::{Need, Session, Verb, limits, wire};
 use arqon_spine_cluster::canaries::{add_pools, check_score_applies, checked_score, healthiest_version, observe};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid, not_found},
@@ -45,7 +45,6 @@ impl OperatorApi {
         self.router.current_topic(&tenant, &promotion.topic)?;
         self.require_single_queue(session, &mut promotion)?;
         let published = metadata.published();
-        published.state.require_feature(Feature::Canaries)?;
         promotion.time_ms = self.health.clock.now_ms();
         if let Some(running) = published.state.canary(&tenant, &promotion).filter(|it| undo && it.is_running()) {
             // The stored run times decide how long it may keep its jobs. An undo does not depend on getting them.
@@ -134,7 +133,7 @@ impl OperatorApi {
     /// Of the running versions that `promotion` retires, the last that was promoted, or else all.
     fn baseline_candidates(&self, tenant: &str, promotion: &wire::Promotion) -> Vec<String> {
         let published = self.router.metadata.published();
-        if promotion.retires.len() < 2 || published.state.require_feature(Feature::CanaryOutcomes).is_err() {
+        if promotion.retires.len() < 2 {
             return Vec::new();
         }
         let earlier = published.state.promotions().filter(|(of, it)| *of == tenant && it.topic == promotion.topic);

@@ -76,7 +76,6 @@ impl CircuitApi {
         }
         for edge in earlier.iter().flat_map(|circuit| &circuit.edges).chain(&edges) {
             check_expressions(edge)?;
-            published.state.check_edge_format(edge)?;
             published.state.check_edge_deletions(&session.tenant, edge)?;
             published.state.check_edge_sizes(&session.tenant, edge)?;
             job_options::check(&published.state, &session.tenant, edge)?;

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_NEWEST, Feature, NodeId, Session, wire};
+use arqon_proto::{FORMAT_NEWEST, NodeId, Session, wire};
 use arqon_spine_cluster::{
     cluster::{Reports, cluster_problems, rebalance_status},
     routing::{Router, has_quorum, is_majority, placement, statuses::PartitionStatuses},
@@ -95,7 +95,7 @@ impl ClusterApi {
                 move_statuses(published.state.topics_of(&session.tenant), &reports)
             },
             unsafe_recoveries: published.state.unsafe_recoveries().to_vec(),
-            zone_risks: zone_risks(&published.state, voters.values().copied(), &reports),
+            zone_risks: zone_risks(&published.state, voters.values().copied()),
             format: published.state.format(),
             format_newest: FORMAT_NEWEST,
             restore_hold: published.state.restore_hold(),
@@ -286,15 +286,7 @@ impl ClusterApi {
 }
 
 /// One line for each reason why the cluster may not survive the loss of a zone.
-fn zone_risks(
-    state: &MetadataState,
-    voters: impl Iterator<Item = NodeId>,
-    reports: &[(NodeId, Report)],
-) -> Vec<String> {
-    let mut configured = reports.iter().filter_map(|(_, report)| report.settings.as_ref());
-    if state.format() < Feature::NodeSettings.format() && configured.any(|settings| !settings.zone.is_empty()) {
-        return vec!["zones have no effect until `arqon cluster finish-upgrade`".to_owned()];
-    }
+fn zone_risks(state: &MetadataState, voters: impl Iterator<Item = NodeId>) -> Vec<String> {
     let unknown = |node| format!("node {node} has no zone; replicas move between zones only once all nodes have one");
     let mut lines: Vec<_> = state.nodes_without_zone().into_iter().map(unknown).collect();
     let mut placements = state.topics().flat_map(|topic| &topic.partitions);

@@ -59,7 +59,6 @@ impl DryRun {
                 let known = self.0.circuit(&circuit.tenant, &circuit.name).ok();
                 warnings.extend(restore_warnings(&self.0, known, circuit));
                 for edge in &circuit.edges {
-                    self.0.check_edge_format(edge)?;
                     self.0.check_edge_deletions(&circuit.tenant, edge)?;
                     self.0.check_edge_sizes(&circuit.tenant, edge)?;
                     job_options::check(&self.0, &circuit.tenant, edge)?;

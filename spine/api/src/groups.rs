@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{CONSUMER_TOPIC, Feature, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, wire};
+use arqon_proto::{CONSUMER_TOPIC, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, wire};
 use arqon_spine_cluster::routing::{
     PARTITION_COUNT_MAX, Router, coordinator,
     leader_requests::{ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
@@ -39,7 +39,7 @@ impl GroupApi {
     /// Forwards a group member's sync request to the coordinator and returns the response.
     ///
     /// # Errors
-    /// UPGRADE_UNFINISHED; TARGET_NOT_FOUND and TOPIC_RECREATED; see `Partition::sync_consumer`.
+    /// TARGET_NOT_FOUND and TOPIC_RECREATED; see `Partition::sync_consumer`.
     pub async fn sync_consumer(
         &self,
         session: &Session,
@@ -196,11 +196,10 @@ impl GroupApi {
     /// The system topic whose partitions coordinate consumer groups.
     ///
     /// # Errors
-    /// UPGRADE_UNFINISHED if the cluster does not have it yet; OVERLOADED while this node catches up.
+    /// OVERLOADED while this node catches up.
     pub fn consumer_topic(&self) -> Result<Arc<Topic>, Error> {
         self.router.require_started()?;
         let published = self.router.metadata.published();
-        published.state.require_feature(Feature::ConsumerGroups)?;
         published.state.topic(SYSTEM_TENANT, CONSUMER_TOPIC).cloned().ok_or_else(|| not_found("topic", CONSUMER_TOPIC))
     }
 

@@ -25,11 +25,10 @@ impl JobListingApi {
             authorize(session, &Need::Read(&request.topic))?;
         }
         let follows = request.pipelines || request.final_outcomes || !request.final_states.is_empty();
-        let reader = PipelineReader::new(&self.router, session).filter(|_| follows);
-        request.final_outcomes &= reader.is_some() && !request.outcomes.is_empty();
+        request.final_outcomes &= !request.outcomes.is_empty();
         let mut page = partition.query_jobs(&request)?.page().await?;
-        if let Some(reader) = reader {
-            reader.complete(&request, &mut page).await;
+        if follows {
+            PipelineReader::new(&self.router, session).complete(&request, &mut page).await;
         }
         for job in page.jobs.iter_mut().filter(|_| !may_read) {
             job.key.clear();

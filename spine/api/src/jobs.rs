@@ -222,9 +222,8 @@ impl JobApi {
         let expected =
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         let partition = self.router.expected_partition(session, &request.topic, expected)?;
-        if let Some(query) = &request.pipeline
-            && let Some(reader) = PipelineReader::new(&self.router, session)
-        {
+        if let Some(query) = &request.pipeline {
+            let reader = PipelineReader::new(&self.router, session);
             let pipelines = Box::pin(reader.describe(&partition, &request, query)).await?;
             return Ok(wire::JobDescription { pipelines: Some(pipelines), ..Default::default() });
         }

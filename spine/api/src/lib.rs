@@ -5,6 +5,7 @@
 //! needs is in `arqon_proto::Needs`.
 
 mod access;
+mod added_partitions;
 mod approvals;
 mod apps;
 mod archive;
@@ -19,7 +20,6 @@ mod job_listing;
 mod jobs;
 mod lifecycle;
 mod listing;
-mod older_readers;
 mod operators;
 mod pipelines;
 mod policies;
@@ -44,7 +44,6 @@ pub use groups::check_group_name;
 pub use jobs::WorkerConnection;
 pub use lifecycle::ChangedVersion;
 pub use listing::Listing;
-pub use older_readers::OlderReader;
 pub(crate) use schedules::check as check_schedule;
 pub use tokens::Revoked;
 

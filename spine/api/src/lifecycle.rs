@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use arqon_proto::{Feature, Need, Session, TopicClass, limits, wire};
+use arqon_proto::{Need, Session, TopicClass, limits, wire};
 use arqon_spine_cluster::{
     cluster::Health,
     routing::{Router, statuses::PartitionStatuses},
@@ -47,7 +47,6 @@ impl LifecycleApi {
         self.router.require_started()?;
         let metadata = &self.router.metadata;
         metadata.refresh().await;
-        metadata.published().state.require_feature(Feature::OperatorLifecycle)?;
         let tenant = session.tenant.clone();
         let operator_type = request.operator_type.clone();
         let version = request.version.clone();

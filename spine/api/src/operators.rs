@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Feature, Need, OPERATOR_TOPIC, SYSTEM_TENANT, Session, Verb, wire};
+use arqon_proto::{Need, OPERATOR_TOPIC, SYSTEM_TENANT, Session, Verb, wire};
 use arqon_spine_cluster::{
     apps::DrainMonitor,
     canaries::CanaryMonitor,
@@ -79,9 +79,6 @@ impl OperatorApi {
                 return Err(invalid("promotion", refusal.message));
             }
         }
-        if promotion.matches_id || !promotion.retired_operators.is_empty() {
-            published.state.require_feature(Feature::OperatorIds)?;
-        }
         // Idempotent: a repeated request adds no second promotion, so one undo still reverts it.
         let is_same = |last: &&wire::Promotion| last.has_effect_of(&promotion);
         if let Some(existing) = last.as_ref().filter(is_same).filter(|_| !undo) {
@@ -120,7 +117,7 @@ impl OperatorApi {
             );
             return Err(error(ErrorKind::Invalid, message));
         }
-        promotion.matches_id = matches_id(&self.router, &self.operators, &session.tenant, name, version)?;
+        promotion.matches_id = matches_id(&self.operators, &session.tenant, name, version);
         let workers = workers.into_iter().filter_map(|worker| worker.registration);
         for worker in workers.filter(|worker| promotion.names(&worker.operator_type, &worker.operator_id)) {
             if !worker.app.is_empty() && worker.app_queues.iter().any(|queue| queue.topic == promotion.topic) {
@@ -171,24 +168,9 @@ impl OperatorApi {
 
 /// Whether `name` may be an operator id. A live operator of that type and version takes precedence, so that no other
 /// one gets its jobs by choosing the type as its id.
-///
-/// # Errors
-/// UPGRADE_UNFINISHED: it is an id, and a node of the previous release might lead a partition.
-pub(super) fn matches_id(
-    router: &Router,
-    operators: &Operators,
-    tenant: &str,
-    name: &str,
-    version: &str,
-) -> Result<bool, Error> {
+pub(super) fn matches_id(operators: &Operators, tenant: &str, name: &str, version: &str) -> bool {
     let named = live_operators(operators, tenant, |known| known.is_named(name) && known.version == version);
-    if named.iter().filter_map(|operator| operator.registration.as_ref()).any(|known| known.operator_type == name) {
-        return Ok(false);
-    }
-    match router.metadata.published().state.require_feature(Feature::OperatorIds) {
-        Err(_) if named.is_empty() => Ok(false),
-        upgraded => upgraded.map(|()| true),
-    }
+    !named.iter().filter_map(|operator| operator.registration.as_ref()).any(|known| known.operator_type == name)
 }
 
 pub(super) fn live_operators(

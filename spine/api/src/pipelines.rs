@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_proto::{
-    Feature, Need, Session, Verb,
+    Need, Session, Verb,
     limits::PIPELINE_COUNT_MAX,
     wire::{self, JobState, JobSummary, Outcome, Pipeline, PipelineState},
 };
@@ -23,10 +23,8 @@ pub(super) struct PipelineReader<'a> {
 }
 
 impl<'a> PipelineReader<'a> {
-    /// `None` until the upgrade is finished, so that all nodes answer alike.
-    pub(super) fn new(router: &'a Router, session: &'a Session) -> Option<Self> {
-        let format = router.metadata.published().state.format();
-        (format >= Feature::Pipelines.format()).then_some(Self { router, session })
+    pub(super) fn new(router: &'a Router, session: &'a Session) -> Self {
+        Self { router, session }
     }
 
     /// See [`wire::PipelineQuery`]. The caller has authorized the request.

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    Feature, Session, limits, pack_module, unpack_module,
+    Session, limits, pack_module, unpack_module,
     wire::{self, ListPoliciesResponse, PolicyBinding, PolicyState, metadata_command::Command},
 };
 use arqon_spine_cluster::{cluster::Health, policies::Policies, routing::Router};
@@ -35,8 +35,6 @@ impl PolicyApi {
     ) -> Result<wire::AddPolicyResponse, Error> {
         authorize(session, &request)?;
         let given = request.policy.ok_or_else(|| invalid("policy", "the policy is missing"))?;
-        self.router.metadata.require_bootstrapped().await?;
-        self.router.metadata.published().state.require_feature(Feature::Policies)?;
         let too_large =
             || invalid("module", format!("the module exceeds the limit of {} bytes", limits::POLICY_MODULE_SIZE_MAX));
         let module = unpack_module(&given.module).ok_or_else(too_large)?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Feature, Need, Session, check_tenant, wire};
+use arqon_proto::{Need, Session, check_tenant, wire};
 use arqon_spine_cluster::{quotas::Quotas, routing::Router};
 use arqon_spine_core::{error::Error, peer::usage::UsageRequest};
 use wire::metadata_command::Command;
@@ -19,14 +19,12 @@ impl QuotaApi {
     /// Changes the limits that the request names, and returns the tenant's whole quota.
     ///
     /// # Errors
-    /// AUTHORIZATION_DENIED without `admin:cluster`; UPGRADE_UNFINISHED; VALIDATION_ERROR naming the field.
+    /// AUTHORIZATION_DENIED without `admin:cluster`; VALIDATION_ERROR naming the field.
     pub async fn set(&self, session: &Session, mut request: wire::SetQuotaRequest) -> Result<wire::Quota, Error> {
         authorize(session, &request)?;
         self.router.require_started()?;
         let metadata = &self.router.metadata;
         metadata.refresh().await;
-        // An older node would stop at the command, even if it is rejected.
-        metadata.published().state.require_feature(Feature::Quotas)?;
         let quota = request.quota.get_or_insert_default();
         if quota.tenant.is_empty() {
             quota.tenant.clone_from(&session.tenant);

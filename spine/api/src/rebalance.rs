@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arqon_proto::{Feature, Session, wire};
+use arqon_proto::{Session, wire};
 use arqon_spine_core::error::{Error, ErrorKind, error, invalid};
 use arqon_spine_metadata::{MetadataState, Published};
 use tokio::time::{Instant, sleep};
@@ -37,7 +37,6 @@ impl ClusterApi {
         request: wire::StartRebalanceRequest,
     ) -> Result<wire::ClusterChangeResponse, Error> {
         authorize(session, &request)?;
-        self.router.metadata.published().state.require_feature(Feature::Rebalance)?;
         let plan =
             request.rebalance.ok_or_else(|| invalid("rebalance", "the plan is missing; get one from PlanRebalance"))?;
         let command = wire::RebalanceCommand { number: plan.number, change: Some(Change::Start(plan)) };

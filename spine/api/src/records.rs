@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, DecodeError, Feature, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, RecordLimit, Session, TopicClass,
-    Verb, check_each_record_within, records, wire,
+    Batch, DecodeError, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, RecordLimit, Session, TopicClass, Verb,
+    check_each_record_within, records, wire,
 };
 use arqon_spine_cluster::routing::Router;
 use arqon_spine_core::{
@@ -154,8 +154,7 @@ impl RecordApi {
         }
         if request.topic == OPERATOR_TOPIC {
             authorize(session, &Need::Topic(Verb::Publish, OPERATOR_TOPIC))?;
-            let has_rosters = self.router.metadata.published().state.require_feature(Feature::Rosters).is_ok();
-            batch = self.operators.rewrite(session, &batch, has_rosters)?;
+            batch = self.operators.rewrite(session, &batch)?;
         }
         let only_deletes = || partition.topic().compaction.is_some() && has_only_tombstones(&batch);
         // No quota may keep a worker from finishing its job, or an operator from sending heartbeats.

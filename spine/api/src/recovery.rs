@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use arqon_proto::{Feature, NodeId, Session, wire};
+use arqon_proto::{NodeId, Session, wire};
 use arqon_spine_cluster::routing::placement;
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
@@ -34,7 +34,6 @@ impl ClusterApi {
             let message = "the metadata has no quorum; if that is lost for good, use `arqon cluster recover`";
             return Err(error(ErrorKind::Overloaded, message));
         }
-        self.router.metadata.published().state.require_feature(Feature::PartitionRecovery)?;
         let tenant = if request.tenant.is_empty() { &session.tenant } else { &request.tenant };
         let topic = self.router.current_topic(tenant, &request.topic)?;
         let name = format!("{}/{}", request.topic, request.partition);

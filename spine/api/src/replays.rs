@@ -5,7 +5,7 @@ mod pipelines;
 use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_expressions::{Expression, ResultType};
-use arqon_proto::{Feature, Need, Session, TopicClass, Verb, lifecycle::SAMPLE_OFFSET_FIRST, limits, wire};
+use arqon_proto::{Need, Session, TopicClass, Verb, lifecycle::SAMPLE_OFFSET_FIRST, limits, wire};
 use arqon_spine_cluster::{
     cluster::Health,
     routing::{PARTITION_COUNT_MAX, Router, leader_requests::FindOffset, statuses::PartitionStatuses},
@@ -63,21 +63,19 @@ impl ReplayApi {
     /// Starts a replay. Its range is fixed now and excludes jobs published later.
     ///
     /// # Errors
-    /// VALIDATION_ERROR naming the field; TARGET_NOT_FOUND; ALREADY_EXISTS; UPGRADE_UNFINISHED; AUTHORIZATION_DENIED.
+    /// VALIDATION_ERROR naming the field; TARGET_NOT_FOUND; ALREADY_EXISTS; AUTHORIZATION_DENIED.
     pub async fn start(&self, session: &Session, request: wire::StartReplayRequest) -> Result<wire::Replay, Error> {
         authorize(session, &request)?;
         self.router.metadata.refresh().await;
         let mut spec = request.spec.ok_or_else(|| invalid("spec", "the replay spec is missing"))?;
         let topic = self.router.current_topic(&session.tenant, &spec.source)?;
-        self.router.metadata.published().state.require_feature(Feature::Replays)?;
-        self.check_pipeline_fields(session, &spec)?;
+        self.authorize_child(session, &spec)?;
         if topic.config.class != TopicClass::Jobs.name() && !spec.is_pipeline() {
             return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
         if !spec.filter.is_empty() {
             Expression::compile(&spec.filter, ResultType::Bool)
                 .map_err(|rejection| invalid("filter", format!("invalid filter, {rejection}")))?;
-            self.router.metadata.published().state.check_expression_format(&spec.filter)?;
         }
         let results = replay_results(&spec.source);
         if !spec.is_pipeline()
@@ -95,14 +93,11 @@ impl ReplayApi {
         }
         self.delete_outdated_replays(&session.tenant).await?;
         spec.tenant.clone_from(&session.tenant);
-        spec.may_skip &= self.router.metadata.published().state.require_feature(Feature::SkippedJobs).is_ok();
-        spec.matches_id =
-            matches_id(&self.router, &self.operators, &session.tenant, &spec.operator_type, &spec.version)?;
+        spec.matches_id = matches_id(&self.operators, &session.tenant, &spec.operator_type, &spec.version);
         let mut trimmed = Vec::new();
         if spec.is_pipeline() || spec.is_child() {
             spec.ranges.clear();
         } else if !spec.samples.is_empty() {
-            self.router.metadata.published().state.require_feature(Feature::OperatorLifecycle)?;
             spec.ranges = sample_ranges(&spec, topic.key_partition_count().into())?;
             spec.job_count_max = 0;
         } else if spec.ranges.is_empty() {
@@ -242,7 +237,7 @@ impl ReplayApi {
                     waits_for: outlook.waits_for,
                 });
             }
-            // A new leader has not heard from a worker that is busy, and an older node does not report workers.
+            // A new leader has not heard from a worker that is busy.
             let all_report = progress.iter().filter(|at| at.job_count.is_some()).count() == topic.partitions.len();
             let is_known = !workers.is_empty() || (all_report && progress.iter().all(|at| at.leased == 0));
             worker_count = is_known.then_some(workers.len() as u32);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Feature, Session, wire};
+use arqon_proto::{Session, wire};
 use arqon_spine_cluster::{
     routing::{Router, leader_requests::ReadRig, placement},
     stops::Stops,
@@ -25,8 +25,7 @@ pub(super) async fn read(router: &Router, topic: &Topic) -> Result<wire::RigStat
 /// Keeps a queue from being deleted while it is the only record that hardware may be on.
 pub(super) async fn check_no_pulse(router: &Router, tenant: &str, name: &str) -> Result<(), Error> {
     let state = &router.metadata.published().state;
-    let keeps_pulses = state.require_feature(Feature::OpenPulses).is_ok();
-    let Some(topic) = state.topic(tenant, name).filter(|topic| topic.config.exclusive && keeps_pulses) else {
+    let Some(topic) = state.topic(tenant, name).filter(|topic| topic.config.exclusive) else {
         return Ok(());
     };
     let rig = match read(router, topic).await {

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    ARTIFACTS_HEADER, Feature, JobOptionSpec, LARGE_PAYLOAD_HEADER, Need, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
-    Session, Verb, check_tenant, job_stamp_of,
+    ARTIFACTS_HEADER, JobOptionSpec, LARGE_PAYLOAD_HEADER, Need, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, Session, Verb,
+    check_tenant, job_stamp_of,
     wire::{self, change_schedule::Change, metadata_command::Command, schedule_command},
 };
 use arqon_spine_cluster::{
@@ -36,7 +36,7 @@ pub struct ScheduleApi {
 
 impl ScheduleApi {
     /// # Errors
-    /// AUTHORIZATION_DENIED; UPGRADE_UNFINISHED; TARGET_NOT_FOUND; VALIDATION_ERROR naming the field.
+    /// AUTHORIZATION_DENIED; TARGET_NOT_FOUND; VALIDATION_ERROR naming the field.
     pub async fn change(&self, session: &Session, request: wire::ChangeSchedule) -> Result<wire::ScheduleList, Error> {
         authorize(session, &request)?;
         let wire::ChangeSchedule { name, change } = request;
@@ -45,8 +45,6 @@ impl ScheduleApi {
         let metadata = &self.router.metadata;
         let time_ms = self.health.clock.now_ms();
         metadata.refresh().await;
-        // An older node would stop at the command, even if it is rejected.
-        metadata.published().state.require_feature(Feature::Schedules)?;
         let topic = metadata.published().state.schedule(&session.tenant, &name).map(|known| known.topic.clone());
         topic.iter().try_for_each(|topic| authorize(session, &Need::Topic(Verb::Admin, topic)))?;
         let change = match change.ok_or_else(|| invalid("change", "set, pause or delete the schedule"))? {

@@ -22,12 +22,6 @@ pub(crate) fn prepare(topic: &Topic, change: &mut wire::SchemasChange) -> Result
     topic.schedules.iter().try_for_each(|schedule| check_schedule(schemas.as_ref(), schedule))
 }
 
-/// Whether a schema in its stored form has a `$ref` with percent-encoding.
-pub(crate) fn has_encoded_reference(schema: &wire::Schema) -> bool {
-    let mut references = schema.definition.split(r#""$ref":""#).skip(1).filter_map(|rest| rest.split('"').next());
-    references.any(|reference| reference.contains('%'))
-}
-
 /// Refuses a schedule whose every firing would be refused.
 pub(crate) fn check_schedule(schemas: Option<&TopicSchemas>, schedule: &wire::Schedule) -> Result<(), Error> {
     let job = CheckedEvent { schema: &schedule.schema, payload: &schedule.payload, ..Default::default() };

@@ -4,7 +4,7 @@ mod evidence;
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
-use arqon_proto::{ALL_RIGS, Feature, Session, check_stop_name, limits, wire};
+use arqon_proto::{Session, check_stop_name, limits, wire};
 use arqon_spine_cluster::{cluster::Health, routing::Router, stops::Stops};
 use arqon_spine_core::{
     error::{Error, invalid},
@@ -52,16 +52,13 @@ impl StopApi {
     /// Stops an operator type or rigs, or lifts a stop. See [`wire::StopOperator`].
     ///
     /// # Errors
-    /// VALIDATION_ERROR; UPGRADE_UNFINISHED; any error from the metadata group, except for an emergency stop.
+    /// VALIDATION_ERROR; any error from the metadata group, except for an emergency stop.
     pub async fn stop(&self, session: &Session, request: wire::StopOperator) -> Result<wire::StopStatus, Error> {
         authorize(session, &request)?;
         let stop = request.stop.filter(|stop| stop.id != 0).ok_or_else(|| invalid("stop", "a stop needs an id"))?;
         check_stop_name(&stop.operator_type)?;
-        if !stop.lifted && (stop.operator_type == ALL_RIGS || self.is_rig(&session.tenant, &stop.operator_type)) {
-            self.router.metadata.published().state.require_feature(Feature::RigStops)?;
-        }
         match self.router.require_started() {
-            Ok(()) => self.router.metadata.published().state.require_feature(Feature::Rigs)?,
+            Ok(()) => {}
             // A node that restarts without a quorum does not catch up, and must still take an emergency stop.
             Err(_) if stop.now && !stop.lifted => {}
             Err(starting) => return Err(starting),
@@ -75,7 +72,7 @@ impl StopApi {
             now: stop.now || self.stops.current(&session.tenant, &stop.operator_type).is_some_and(|last| last.now),
             ..stop
         };
-        if stop.now && !stop.lifted && self.can_hold_rigs() {
+        if stop.now && !stop.lifted {
             // These are known without a quorum. The logs may show more.
             let mut rigs = self.operators.confirmations(&stop).topics;
             rigs.push(format!("{}.jobs", stop.operator_type));
@@ -96,16 +93,12 @@ impl StopApi {
         self.router.metadata.submit(Command::StopOperator(stop.clone())).await?;
         self.router.metadata.refresh().await;
         if !stop.lifted {
-            // An older node does not catch up with the metadata before it allows a pulse.
+            // So that no node leases another job once the response is sent.
             self.stops.announce(&stop);
             call_all::<AnnounceStop>(CONFIRMATION_TIMEOUT, &self.router.host, self.router.others(), &stop).await;
         }
         let held_by = self.other_stops(tenant, operator_type);
         Ok(wire::StopStatus { stop: self.stops.current(tenant, operator_type), held_by, ..Default::default() })
-    }
-
-    fn can_hold_rigs(&self) -> bool {
-        self.router.metadata.published().state.format() >= Feature::RigStops.format()
     }
 
     fn is_rig(&self, tenant: &str, name: &str) -> bool {
@@ -153,7 +146,7 @@ impl StopApi {
             topics.extend(status.topics.drain(..));
             let evidence = self.read_logs(stop, &topics).await;
             let mut wait = if evidence.is_complete() { CONFIRMATION_TIMEOUT } else { LOG_TIMEOUT };
-            if self.can_hold_rigs() && not_stored.is_none() && !evidence.unheld.is_empty() {
+            if not_stored.is_none() && !evidence.unheld.is_empty() {
                 status.unchecked.push(format!("the stop does not hold {} yet", evidence.unheld.join(", ")));
                 self.extend(stop, evidence.unheld.clone()).await;
                 wait = LOG_TIMEOUT;
@@ -210,7 +203,7 @@ impl StopApi {
             queues.retain(|topic| stop.holds(&topic.config.name));
         }
         let reads = join_all(queues.iter().map(|topic| timeout(CALL_TIMEOUT, rigs::read(&self.router, topic)))).await;
-        let mut evidence = Evidence::new(stop, state.require_feature(Feature::OpenPulses).is_ok());
+        let mut evidence = Evidence::new(stop);
         for (topic, read) in queues.into_iter().zip(reads) {
             let name = &topic.config.name;
             match read {

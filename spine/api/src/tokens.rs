@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{Feature, Session, limits::REVOCATION_SECONDS_MAX, wire};
+use arqon_proto::{Session, limits::REVOCATION_SECONDS_MAX, wire};
 use arqon_spine_cluster::{cluster::Health, identity::Identity, routing::Router};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
@@ -37,10 +37,8 @@ impl TokenApi {
     /// VALIDATION_ERROR, after the revocation is stored, if it names no tenant and matches tokens only of other tenants.
     pub async fn revoke(&self, session: &Session, request: wire::RevokeTokensRequest) -> Result<Revoked, Error> {
         authorize(session, &request)?;
-        self.router.metadata.require_bootstrapped().await?;
         // If the time is in doubt, the later one revokes more.
         let now = self.health.clock.now_ms() / 1_000;
-        let format = self.router.metadata.published().state.format();
         let may_mean_another_tenant = request.tenant.is_empty() && session.administers_cluster();
         let revocation = wire::Revocation {
             tenant: tenant_of(session, request.tenant)?,
@@ -51,7 +49,7 @@ impl TokenApi {
             revoked_by: session.subject.chars().take(100).collect(),
             // Entries that have expired by this time are dropped.
             time_ms: self.health.clock.held_time_ms(),
-            open_ended: request.until == 0 && format >= Feature::OpenRevocations.format(),
+            open_ended: request.until == 0,
         };
         let command = wire::RevokeTokensCommand { revocation: Some(revocation.clone()) };
         self.router.metadata.submit(Command::RevokeTokens(command)).await?;

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_archive::extents;
 use arqon_proto::{
-    Feature, Need, Session, Verb, check_topic,
+    Need, Session, Verb, check_topic,
     wire::{self, TopicRestore, TopicRestorePhase, metadata_command::Command, topic_restore_command::Change},
 };
 use arqon_spine_cluster::{
@@ -45,7 +45,6 @@ impl ArchiveApi {
             return Err(invalid("before_ms", "choose a backup either by its number or by a time"));
         }
         let live = self.current_metadata().await?;
-        live.state.require_feature(Feature::TopicRestores)?;
         if let Some(known) = live.state.topic_restores().iter().find(|known| known.request_id == request.request_id) {
             if known.tenant != session.tenant || known.topic != request.topic {
                 return Err(invalid("request_id", "another restore has this id; send a new random one"));
@@ -129,7 +128,6 @@ impl ArchiveApi {
 
     async fn newest_backup_of(&self, live: &MetadataState, topic: &Topic) -> Result<wire::TopicBackupStatus, Error> {
         let backups = self.backups_in_use(live)?;
-        live.require_feature(Feature::TopicRestores)?;
         let archive = backups.restore_source("")?;
         let wire::TopicConfig { tenant, name, .. } = &*topic.config;
         let search = TopicSearch { archive: &archive, key: backups.node.key.as_ref(), tenant, name };

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use arqon_proto::{Feature, Need, NodeId, Session, TopicClass, wire};
+use arqon_proto::{Need, NodeId, Session, TopicClass, wire};
 use arqon_spine_cluster::{
     cluster::Reports,
     routing::{
@@ -28,23 +28,6 @@ use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metad
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADERS_POLL_DELAY: Duration = Duration::from_millis(20);
 const LEADERS_POLL_DELAY_MAX: Duration = Duration::from_millis(200);
-
-/// The features that a change of settings uses.
-fn altered_features(request: &wire::AlterTopicRequest) -> Vec<Feature> {
-    let features = [
-        request.local_retention_ms.or(request.local_retention_bytes).map(|_| Feature::Archive),
-        (request.keep_key_order == Some(true)).then_some(Feature::KeyOrder),
-        request.compression.is_some_and(|codec| codec > 0).then_some(Feature::TopicCompression),
-        request.message_size_max.is_some_and(|size| size > 0).then_some(Feature::MessageSize),
-        request.strict_retention.map(|_| Feature::StrictRetention),
-        request.compaction.map(|_| Feature::Compaction),
-        request.kafka_settings.is_some().then_some(Feature::KafkaSettings),
-        request.replication.map(|_| Feature::ReplicationChanges),
-        (request.spread_keys || request.forget_job_ids).then_some(Feature::QueueGrowth),
-        request.release_retention.then_some(Feature::TopicRestores),
-    ];
-    features.into_iter().flatten().collect()
-}
 
 /// The partitions that a trim applies to, and up to where.
 ///
@@ -125,8 +108,7 @@ impl TopicApi {
         let current = self.router.metadata.published();
         let topic = current.state.topic(&tenant, &name);
         let topic_id = topic.map_or(0, |topic| topic.id);
-        let may_be_restored = current.state.format() >= arqon_proto::Feature::TopicRestores.format();
-        let group = topic.filter(|_| may_be_restored).map_or(0, |topic| topic.partitions[0].group);
+        let group = topic.map_or(0, |topic| topic.partitions[0].group);
         let warning =
             OptionFuture::from(topic.map(|topic| self.back_up_before_deletion(topic).boxed())).await.flatten();
         warning.iter().for_each(|warning| tracing::warn!(tenant, "{warning}"));
@@ -196,10 +178,6 @@ impl TopicApi {
         // The topic may just have been re-created through another node.
         self.router.metadata.refresh().await;
         let topic = self.router.current_topic(&tenant, &name)?;
-        // An older node would ignore these settings, and so apply the command differently.
-        for feature in altered_features(&request) {
-            self.router.metadata.published().state.require_feature(feature)?;
-        }
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         let empty = grows && self.check_growth(&topic, &request).await?;
         let schemas = match request.schemas {
@@ -250,20 +228,16 @@ impl TopicApi {
     /// Checks that `topic` can get partitions now. Returns whether it is an empty queue, whose keys may move at once.
     async fn check_growth(&self, topic: &Topic, request: &wire::AlterTopicRequest) -> Result<bool, Error> {
         let is_queue = topic.config.class == TopicClass::Jobs.name();
-        let keeps_keys = topic.growth.is_some() || (request.keep_keys && self.can_grow_used_queues());
+        let keeps_keys = topic.growth.is_some() || request.keep_keys;
         let is_empty = is_queue && !keeps_keys && self.is_empty(&topic.config.tenant, topic).await?;
         if is_empty || !is_queue {
             let keep_key_order = request.keep_key_order.unwrap_or(topic.config.keep_key_order);
             growth::check_inbound_edges(&self.statuses, topic, keep_key_order).await?;
-        } else if self.can_grow_used_queues() {
+        } else {
             growth::check_switched(&self.statuses, topic).await?;
         }
         // The edges may have written their backlog meanwhile.
         Ok(is_empty && self.is_empty(&topic.config.tenant, topic).await?)
-    }
-
-    fn can_grow_used_queues(&self) -> bool {
-        self.router.metadata.published().state.format() >= Feature::QueueGrowth.format()
     }
 
     /// Waits until the topic has at least `count` partitions, and all of them are writable.
@@ -284,22 +258,16 @@ impl TopicApi {
         topic: Arc<Topic>,
         mut change: wire::SchemasChange,
     ) -> Result<wire::SchemasChange, Error> {
-        self.router.metadata.published().state.require_feature(Feature::Schemas)?;
         let has_threads = self.router.metadata.group().log().store_has_threads();
         let prepare = move || super::schemas::prepare(&topic, &mut change).map(|()| change);
         let prepared = arqon_raft::run_blocking(has_threads, prepare).await;
-        let change = prepared.map_err(|cause| invalid("schemas", format!("cannot compile the schemas: {cause}")))??;
-        // Older nodes cannot compile such a schema, and would refuse every event.
-        if change.add.iter().any(super::schemas::has_encoded_reference) {
-            self.router.metadata.published().state.require_feature(Feature::EncodedReferences)?;
-        }
-        Ok(change)
+        prepared.map_err(|cause| invalid("schemas", format!("cannot compile the schemas: {cause}")))?
     }
 
     /// Changes the limits and other delivery settings of a queue.
     ///
     /// # Errors
-    /// TARGET_NOT_FOUND; UPGRADE_UNFINISHED; VALIDATION_ERROR naming the field.
+    /// TARGET_NOT_FOUND; VALIDATION_ERROR naming the field.
     pub async fn configure_queue(
         &self,
         session: &Session,
@@ -310,14 +278,6 @@ impl TopicApi {
         let name = request.topic;
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
-        // An older node would ignore the change.
-        let feature = match request.change.unwrap_or_default() {
-            wire::QueueSettingsChange { job_ids: Some(_), .. } => Feature::JobIdCounts,
-            wire::QueueSettingsChange { require_idempotence: Some(true), .. } => Feature::RequireIdempotence,
-            wire::QueueSettingsChange { require_silence: Some(true), .. } => Feature::OpenPulses,
-            _ => Feature::QueueSettings,
-        };
-        self.router.metadata.published().state.require_feature(feature)?;
         let queue = Some(request.change.unwrap_or_default());
         let command = wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, ..Default::default() };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
@@ -415,7 +375,7 @@ impl TopicApi {
     }
 
     /// Like [`Self::description`], with the app versions, which a listing would have to search for each topic.
-    /// A queue's added partitions are listed apart, because older clients hash by the number of the others.
+    /// A queue's added partitions are listed apart, because a client that does not know of them hashes by the number of the others.
     pub fn full_description(&self, topic: &Topic) -> wire::TopicDescription {
         let versions = self.router.metadata.published().state.queue_versions(&topic.config.tenant, &topic.config.name);
         let app_versions = (!versions.is_empty()).then(|| Box::new(wire::QueueVersions { versions }));
@@ -430,23 +390,6 @@ impl TopicApi {
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let tenant = config.tenant.clone();
         let name = config.name.clone();
-        self.router.metadata.require_bootstrapped().await?;
-        // An older node would ignore these settings, and so apply the command differently.
-        let features = [
-            config.compaction.is_some().then_some(Feature::Compaction),
-            (!config.kafka_settings.is_empty()).then_some(Feature::KafkaSettings),
-            (config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class))
-                .then_some(Feature::Kafka),
-            config.keep_key_order.then_some(Feature::KeyOrder),
-            (config.compression > 0).then_some(Feature::TopicCompression),
-            (config.local_retention_ms > 0 || config.local_retention_bytes > 0).then_some(Feature::Archive),
-            (config.message_size_max > 0).then_some(Feature::MessageSize),
-            config.exclusive.then_some(Feature::Rigs),
-        ];
-        if let Some(newest) = features.into_iter().flatten().max_by_key(|feature| feature.format()) {
-            self.router.metadata.refresh().await;
-            self.router.metadata.published().state.require_feature(newest)?;
-        }
         #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
         let command = wire::CreateTopicCommand { config: Some(config), request_id };
@@ -523,7 +466,7 @@ impl TopicApi {
             let Ok(topic) = self.router.current_topic(tenant, name) else { continue };
             let statuses = self.statuses.leader_statuses(&topic).await;
             // Job ids outlive a trim.
-            let counts_trimmed = self.can_grow_used_queues() && *name == jobs.config.name;
+            let counts_trimmed = *name == jobs.config.name;
             if statuses.iter().any(|status| status.log_start < status.log_end || (counts_trimmed && status.log_end > 0))
             {
                 return Ok(false);

@@ -18,10 +18,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use antidote::{Mutex, MutexGuard};
 use arqon_archive::{Archive, upkeep};
-use arqon_proto::{
-    Feature,
-    wire::{self, metadata_command::Command},
-};
+use arqon_proto::wire::{self, metadata_command::Command};
 use arqon_spine_core::{
     archive::NodeArchive,
     error::{Error, ErrorKind, error},
@@ -244,7 +241,6 @@ impl Backups {
         let metadata = &self.router.metadata;
         loop {
             let published = metadata.published();
-            published.state.require_feature(Feature::Archive)?;
             let archive = match published.state.archive() {
                 Some(archive) if archive.claimed => {
                     self.node.set_sources(&archive.sources)?;

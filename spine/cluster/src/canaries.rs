@@ -20,10 +20,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{
-    Feature,
-    wire::{self, metadata_command::Command},
-};
+use arqon_proto::wire::{self, metadata_command::Command};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
     peer::{
@@ -262,9 +259,8 @@ impl CanaryMonitor {
     async fn check(&self, canary: &wire::Canary, watched: &mut Watched, term: u64) -> Option<String> {
         let tenant = &canary.tenant;
         let promotion = canary.promotion();
-        let has_outcomes = self.router.metadata.published().state.require_feature(Feature::CanaryOutcomes).is_ok();
         // An added task of an app has no pools, and nothing to be compared with.
-        let is_followed = has_outcomes && !canary.pools.is_empty();
+        let is_followed = !canary.pools.is_empty();
         // This comes first, because a cancelled round would lose what `observe` has taken.
         let is_current = !is_followed || watched.pipelines.collect(&self.router, canary).await;
         let mut observed = observe(&self.router, tenant, canary.id, promotion).await;
@@ -272,7 +268,7 @@ impl CanaryMonitor {
         let (rollback, objection) = watched.update(canary, &observed);
         let rollback = self.lost_approval(canary).or(rollback);
         let pools = watched.watch.pools.clone();
-        let outcomes = has_outcomes.then(|| watched.pipelines.to_wire());
+        let outcomes = Some(watched.pipelines.to_wire());
         let counts = Some(wire::CanaryCounts { outcomes, ..watched.watch.total.to_wire() });
         let reason = objection.clone().unwrap_or_default();
         let verdict = objection.or_else(|| (observed.is_complete && is_current).then(String::new));

@@ -426,7 +426,8 @@ impl Replicas {
     ) {
         let _guard = self.reconciling.lock().await;
         let state = &published.state;
-        let mut wanted = self.wanted(state);
+        // A leader would raise its log while the cluster may still have to run an older version.
+        let mut wanted = if state.may_serve() { self.wanted(state) } else { HashMap::new() };
         let next_replica = ReplicaId(state.next_replica());
         if caught_up {
             self.remove_unwanted(state, &wanted).await;

@@ -11,7 +11,6 @@ pub mod forward;
 pub mod growth;
 pub mod halted;
 pub mod leader_requests;
-pub mod older_clients;
 mod propagation;
 pub mod statuses;
 mod steps;
@@ -42,7 +41,7 @@ use tokio::{
 
 pub use self::consumer_groups::coordinator;
 pub(crate) use self::consumer_groups::restore_consumer_groups;
-use self::{halted::HaltedReplicas, leader_requests::LeaderRequest, older_clients::OlderClients};
+use self::{halted::HaltedReplicas, leader_requests::LeaderRequest};
 use crate::replicas::Replicas;
 
 /// Timeout for finding a leader.
@@ -62,7 +61,6 @@ pub struct Router {
     pub metadata: MetadataGroup,
     pub replicas: Arc<Replicas>,
     pub halted: HaltedReplicas,
-    pub older_clients: OlderClients,
     /// Leaders as the nodes report them, for groups with no working local replica.
     remote_leaders: Mutex<HashMap<GroupId, NodeId>>,
     /// Set while this node's disk is slow or has failed. Its replicas then learn of new leaders late, or never.
@@ -81,7 +79,6 @@ impl Router {
             metadata,
             replicas,
             halted: HaltedReplicas::default(),
-            older_clients: OlderClients::default(),
             remote_leaders: Mutex::default(),
             prefers_remote_leaders: AtomicBool::new(false),
             remote_leaders_stale: Notify::new(),

@@ -81,7 +81,6 @@ impl Stops {
     /// The stops that apply to a gateway of this type on these exclusive queues, oldest first.
     pub fn of_gateway(&self, tenant: &str, operator_type: &str, queues: &[String]) -> Vec<OperatorStop> {
         let mut stops = self.of_tenant(tenant);
-        // Gateways before 0.4.0 do not name their queues.
         stops.retain(|stop| stop.names(operator_type) || queues.iter().any(|queue| stop.holds(queue)));
         stops
     }

@@ -126,6 +126,7 @@ impl Control {
             return Ok(());
         }
         let metadata = &self.api.topics.router.metadata;
+        metadata.require_migrated().await.map_err(|error| self.read_status(error))?;
         metadata.checked().await;
         metadata.require_usable().map_err(|error| self.read_status(error))
     }

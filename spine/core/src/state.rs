@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arqon_proto::planted::{self, Bug};
-use arqon_proto::{Batch, DecodeError, Feature, wire};
+use arqon_proto::{Batch, DecodeError, FORMAT_MIN, Feature, wire};
 use arqon_raft::{StateMachine, unwind_poisoned};
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -110,6 +110,10 @@ impl StateMachine for PartitionMachine {
 
     fn format(&self) -> u32 {
         self.lock().state.format()
+    }
+
+    fn may_serve(&self) -> bool {
+        self.format() >= FORMAT_MIN
     }
 
     fn may_keep_checkpoint(&self) -> bool {

@@ -25,8 +25,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Admission control: rejects commands that would overfill a node or overwrite a pinned leader.
 #[derive(Default)]
 pub struct Admission {
-    /// What each node reported last; `None` for a version that does not report it.
-    limits: Mutex<BTreeMap<NodeId, Option<ReplicaLimit>>>,
+    /// What each node reported last.
+    limits: Mutex<BTreeMap<NodeId, ReplicaLimit>>,
     /// Held from the check of a command that [`changes_placement`] until it is applied, so the next check sees its
     /// effect: two commands cannot claim the same capacity, and the balancer cannot miss a pin that is in flight.
     pub(super) placing: tokio::sync::Mutex<()>,
@@ -69,7 +69,7 @@ fn overwrites_pin(state: &MetadataState, command: &wire::MetadataCommand) -> boo
 impl Admission {
     /// Records the capacity that `node` has reported.
     pub fn note(&self, node: NodeId, report: &HealthReport) {
-        let limit = report.replica_count_max.map(|count| ReplicaLimit { count, cause: report.replica_limit.clone() });
+        let limit = ReplicaLimit { count: report.replica_count_max, cause: report.replica_limit.clone() };
         self.limits.lock().insert(node, limit);
     }
 
@@ -112,7 +112,7 @@ impl Admission {
         let limits = self.limits.lock();
         for (node, count) in replica_counts(next) {
             let held = before.get(&node).copied().unwrap_or(0);
-            if let Some(Some(ReplicaLimit { count: limit, cause })) = limits.get(&node)
+            if let Some(ReplicaLimit { count: limit, cause }) = limits.get(&node)
                 && count > held.max(*limit)
             {
                 let problem = format_args!(
@@ -159,7 +159,7 @@ mod tests {
         let admission = Admission::default();
         let nodes = (1..=3).map(|node| wire::NodeInfo { node, ..Default::default() }).collect();
         state.apply(command(Command::FormCluster(wire::FormClusterCommand { nodes }))).unwrap();
-        for (node, replica_count_max) in [(1, None), (2, Some(100)), (3, Some(smallest))] {
+        for (node, replica_count_max) in [(2, 100), (3, smallest)] {
             admission.note(
                 NodeId(node),
                 &HealthReport { replica_count_max, replica_limit: "a limit".into(), ..HealthReport::default() },

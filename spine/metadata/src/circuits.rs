@@ -138,22 +138,6 @@ impl MetadataState {
         })
     }
 
-    /// # Errors
-    /// UPGRADE_UNFINISHED if older nodes could not compile the expression.
-    pub fn check_expression_format(&self, source: &str) -> Result<(), Error> {
-        let is_newer = || Expression::compile(source, ResultType::Any).is_ok_and(|it| it.uses_tombstone());
-        match self.require_feature(Feature::Compaction) {
-            Err(unfinished) if !source.is_empty() && is_newer() => Err(unfinished),
-            _ => Ok(()),
-        }
-    }
-
-    /// As [`Self::check_expression_format`], for all expressions of an edge.
-    pub fn check_edge_format(&self, edge: &EdgeSpec) -> Result<(), Error> {
-        let options = edge.job.iter().flat_map(|job| job.fields().map(|(_, _, text)| text));
-        options.chain([&*edge.when, &*edge.map, &*edge.key]).try_for_each(|text| self.check_expression_format(text))
-    }
-
     /// Rejects an edge between compacted topics that cannot compute a tombstone's key, and so would lose every deletion.
     pub fn check_edge_deletions(&self, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
         let is_compacted = |name: &str| self.topic(tenant, name).is_some_and(|topic| topic.config.compaction.is_some());
@@ -608,18 +592,6 @@ mod tests {
         let operator = |to: &str| EdgeSpec { operator: "nvm".into(), ..edge("one", "w.jobs", to) };
         assert_eq!(rejection(&mut state, "x", vec![operator("b")]).0, "edges.one.to");
         apply(&mut state, "x", vec![operator("w.results")]).unwrap();
-    }
-
-    #[test]
-    fn testing_for_tombstones_needs_the_upgrade() {
-        let mut state = state(&[]);
-        let when = |text: &str| EdgeSpec { when: text.into(), ..Default::default() };
-        let job = Some(wire::EdgeJobOptions { priority: "event.tombstone ? 1 : 0".into(), ..Default::default() });
-        let edges = [when("data.tombstone"), when("!event.tombstone"), EdgeSpec { job, ..Default::default() }];
-        assert_eq!(edges.each_ref().map(|edge| state.check_edge_format(edge).is_ok()), [true, false, false]);
-        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Compaction.format() }))
-            .unwrap();
-        assert!(edges.iter().all(|edge| state.check_edge_format(edge).is_ok()));
     }
 
     #[test]

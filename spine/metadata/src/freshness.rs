@@ -168,9 +168,10 @@ impl MetadataGroup {
     /// # Errors
     /// OVERLOADED, with a retry delay.
     pub fn require_usable(&self) -> Result<(), Error> {
-        match *self.freshness.state.borrow() {
-            State::Usable => Ok(()),
-            State::Unchecked => Err(starting(self.node())),
+        let state = *self.freshness.state.borrow();
+        match state {
+            State::Usable if self.may_serve() => Ok(()),
+            State::Usable | State::Unchecked => Err(starting(self.node())),
             State::Outdated => Err(self.outdated_error()),
         }
     }

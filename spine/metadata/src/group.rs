@@ -30,6 +30,7 @@ use super::{
     MetadataState,
     admission::{Admission, adds_replicas, changes_placement},
     freshness::Freshness,
+    migration::precedes_migration,
 };
 
 /// How long a command may take, elections included.
@@ -318,9 +319,14 @@ impl MetadataGroup {
     }
 
     /// Whether a topic missing from [`MetadataGroup::published`] may still exist, because this node has not caught up
-    /// since it started or the cluster is not bootstrapped.
+    /// since it started or the cluster is not bootstrapped or migrated.
     pub fn is_starting(&self) -> bool {
-        !*self.caught_up.borrow() || self.published.borrow().state.is_bootstrapping()
+        !*self.caught_up.borrow() || !self.may_serve()
+    }
+
+    /// See [`MetadataState::may_serve`].
+    pub(super) fn may_serve(&self) -> bool {
+        self.published.borrow().state.may_serve()
     }
 
     /// Resolves when this node has caught up after its start.
@@ -328,19 +334,20 @@ impl MetadataGroup {
         let mut status = self.caught_up.subscribe();
         // The sender is in this handle.
         let _ = status.wait_for(|caught_up| *caught_up).await;
-        self.bootstrapped().await;
+        self.migrated().await;
     }
 
-    async fn bootstrapped(&self) {
-        let _ = self.watch().wait_for(|published| !published.state.is_bootstrapping()).await;
+    /// Resolves when the cluster is bootstrapped, and has a format at which it serves clients.
+    pub async fn migrated(&self) {
+        let _ = self.watch().wait_for(|published| published.state.may_serve()).await;
     }
 
-    /// Waits until a new cluster has chosen its format. An earlier topic would keep it at the oldest one.
+    /// As [`Self::migrated`], for a client's request.
     ///
     /// # Errors
     /// OVERLOADED if that takes more than a few seconds.
-    pub async fn require_bootstrapped(&self) -> Result<(), Error> {
-        timeout(REFRESH_TIMEOUT, self.bootstrapped()).await.map_err(|_| starting(self.node))
+    pub async fn require_migrated(&self) -> Result<(), Error> {
+        timeout(REFRESH_TIMEOUT, self.migrated()).await.map_err(|_| starting(self.node))
     }
 
     /// Watches the locally applied state.
@@ -428,6 +435,9 @@ impl MetadataGroup {
             let message = "the metadata leader runs an older version that does not support this command";
             return Err(error(ErrorKind::Invalid, message));
         };
+        if !self.may_serve() && !precedes_migration(&decoded) {
+            return Err(starting(self.node));
+        }
         if adds_replicas(&decoded) {
             Box::pin(self.admission.refresh(&self.host, self.node, &self.published().state)).await;
         }
@@ -526,7 +536,7 @@ impl MetadataGroup {
         }
     }
 
-    /// Keeps this node's settings recorded in the metadata, from the format that stores them on.
+    /// Keeps this node's settings recorded in the metadata.
     pub async fn record_settings(self, settings: wire::NodeSettings) {
         self.caught_up().await;
         let mut published = self.watch();
@@ -573,12 +583,15 @@ impl MetadataGroup {
         }
     }
 
-    /// Runs until the group stops: catches up with the cluster and keeps the log within `entries_max` entries. On the
-    /// leader, it also bootstraps the cluster and rotates the lease keys.
+    /// Runs until the group stops: catches up with the cluster, migrates it, and keeps the log within `entries_max`
+    /// entries. On the leader, it also bootstraps the cluster and rotates the lease keys.
     pub async fn run_duties(self, nodes: Vec<wire::NodeInfo>, entries_max: u64) {
         let caught_up = async {
             self.catch_up().await;
             self.mark_seen().await;
+            if let Err(reason) = self.migrate().await {
+                self.host.supervisor().fail(reason);
+            }
             std::future::pending().await
         };
         tokio::select! {

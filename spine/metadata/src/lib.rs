@@ -15,6 +15,7 @@
 //!   rebalance.rs  plans the moves that even out the nodes, and tracks their progress
 //!   replays.rs    commands for replays, and for promoting operator versions to live jobs
 //!   group.rs      the metadata Raft group on every node: submitting, watching, and the leader's duties
+//!   migration.rs  raises a cluster with an older format before it serves clients
 //!   freshness.rs  whether this node's copy is recent enough to serve clients, and to delete data
 //! ```
 
@@ -30,6 +31,7 @@ mod group;
 mod identity;
 pub(crate) mod lifecycle;
 mod members;
+mod migration;
 mod policies;
 mod queue_versions;
 pub(crate) mod quotas;

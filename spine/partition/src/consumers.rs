@@ -19,7 +19,7 @@ mod live_group;
 
 use std::sync::Arc;
 
-use arqon_proto::{CONSUMER_TOPIC, Feature, SYSTEM_TENANT, check_tenant, limits, wire};
+use arqon_proto::{CONSUMER_TOPIC, SYSTEM_TENANT, check_tenant, limits, wire};
 use arqon_spine_core::{
     error::{Error, invalid},
     state::MemberId,
@@ -55,10 +55,7 @@ impl ConsumerGroups {
             return;
         }
         let coordinate = |requests| Coordinator::new(replica, &leading).run(requests);
-        tokio::join!(
-            self.inbox.serve(replica, &leading, Feature::ConsumerGroups.format(), coordinate),
-            self.kafka.run(&leading)
-        );
+        tokio::join!(self.inbox.serve(replica, &leading, coordinate), self.kafka.run(&leading));
     }
 
     /// Handles a member's heartbeat and returns its assignment: immediately if that has changed, else after a long

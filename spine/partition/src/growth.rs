@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use antidote::Mutex;
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{TopicClass, wire};
 use tokio::time::Instant;
 
 use super::{
@@ -48,7 +48,7 @@ impl WorkerPolls {
 /// Must be read after the write fence of the same status, so that it covers all job ids before it.
 pub(super) fn status(replica: &Replica, older_workers: Option<bool>) -> Option<wire::PartitionGrowth> {
     let settings = replica.settings();
-    if replica.class != TopicClass::Jobs || settings.format < Feature::QueueGrowth.format() {
+    if replica.class != TopicClass::Jobs {
         return None;
     }
     let share = Limits::of(replica).queue.concurrency;

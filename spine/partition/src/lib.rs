@@ -18,6 +18,7 @@
 //!   jobs/       what the log does for jobs and results: stamps, look-ups and retention holds
 //!   pipelines/  follows handovers
 //!   deletions.rs  orders deletions with changes of the settings
+//!   format.rs   raises the format of the log before its leader is ready
 //!   growth.rs   reports whether a queue may use added partitions
 //!   live_jobs.rs  which live jobs a worker gets because of its version
 //!   leader_tasks.rs  lists the loops that a leader runs
@@ -37,6 +38,7 @@ mod consumers;
 mod deletions;
 mod depths;
 mod error;
+mod format;
 mod growth;
 mod idle;
 mod job_offer;
@@ -69,7 +71,6 @@ pub use self::{
     circuits::Derived,
     consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
-    jobs::sweep_index::SweepName,
     log::{
         Chain, has_only_tombstones,
         time_search::{SearchPermits, TimeTarget},

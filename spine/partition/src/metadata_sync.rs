@@ -1,13 +1,10 @@
 //! Records metadata changes in the partition's own log, so that readers and state rebuilds know the position from
-//! which each change applies. Covers the format version, the partition count, the circuits that read this partition,
+//! which each change applies. Covers the partition count, the circuits that read this partition,
 //! and the deletion of sources that have written to it.
 
 use std::sync::Arc;
 
-use arqon_proto::{
-    Feature,
-    wire::{self, edge_command::Command as EdgeCommand, queue_command::Command},
-};
+use arqon_proto::wire::{self, edge_command::Command as EdgeCommand};
 use arqon_spine_core::{
     error::ErrorKind,
     state::{PartitionState, is_newer},
@@ -47,7 +44,7 @@ impl MetadataSync {
             let replica = &self.replica;
             let wanted = current.key_partition_count;
             let logged = replica.machine.lock().state.partition_count();
-            let has_grown = current.format >= Feature::PartitionLayouts.format() && logged < wanted;
+            let has_grown = logged < wanted;
             if record.is_none() && has_grown {
                 let next =
                     replica.services.next_partition_count(&replica.topic, replica.partition, logged, wanted).await;
@@ -72,7 +69,7 @@ impl MetadataSync {
     /// The entry that ends writes with fewer than `count` partitions, also under a later leader whose metadata lags.
     fn fence(&self, count: u32) -> Option<wire::ControlRecord> {
         let shared = self.replica.machine.lock();
-        let is_due = shared.state.format() >= Feature::KeyOrder.format() && shared.state.partition_count_min() < count;
+        let is_due = shared.state.partition_count_min() < count;
         is_due.then(|| wire::ControlRecord { partition_count_min: count, ..Default::default() })
     }
 
@@ -80,14 +77,6 @@ impl MetadataSync {
     fn unrecorded(&self) -> Option<wire::ControlRecord> {
         let settings = self.replica.settings();
         let shared = self.replica.machine.lock();
-        if settings.format > shared.state.format() {
-            let command = Command::RaiseFormat(wire::RaiseFormatCommand { format: settings.format });
-            let queue = vec![wire::QueueCommand { group: String::new(), command: Some(command) }];
-            return Some(wire::ControlRecord { queue, ..Default::default() });
-        }
-        if settings.format < Feature::TopicIds.format() {
-            return None;
-        }
         if let Some(growth) = settings.growth.filter(|growth| growth.write_fence > shared.state.write_fence()) {
             // A later leader whose metadata lags must not take an open fence to mean that the keys have stayed.
             return Some(wire::ControlRecord {
@@ -112,15 +101,6 @@ impl MetadataSync {
         let wanted = self.replica.edges.borrow().clone();
         let mut commands = Vec::new();
         for facts in &wanted.edges {
-            let mut targets = facts.definition.target.iter().chain(&facts.definition.failed);
-            if (facts.definition.language > 1 && state.format() < Feature::EdgeOptions.format())
-                || (targets.clone().any(|it| it.is_compacted) && state.format() < Feature::Compaction.format())
-                || (targets.any(|it| it.partitioner != 0 || it.is_class_overridden)
-                    && state.format() < Feature::Kafka.format())
-            {
-                // The entry that raises the format comes first.
-                continue;
-            }
             let recorded = state.edges().get(facts.id);
             let start = facts.starts.get(self.replica.partition.0 as usize).copied();
             // An edge stops at losses that it has not accounted for. A resume that is already due follows as usual.

@@ -102,6 +102,10 @@ impl Parts {
         let terms = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), lead);
         let mut tasks = vec![
             replica.spawn("proposing entries", proposer.run(submitted, closed.clone())),
+            replica.spawn(
+                "raising the format",
+                crate::format::run(replica.clone(), submissions.downgrade(), closed.clone()),
+            ),
             replica.spawn("running retention", retention.clone().run(submissions.downgrade(), closed.clone())),
             replica.spawn("erasing expired events", retention.clone().erase(closed.clone())),
             replica.spawn("starting the leader's tasks", terms),
@@ -490,12 +494,6 @@ impl Partition {
         if request.partition == 0 {
             self.parts.worker_polls.record(request.sees_added_partitions, tokio::time::Instant::now());
         }
-    }
-
-    /// Whether the job at `offset` has a retry, or is not delivered from there, like a follow-up.
-    pub fn is_retried_or_parked(&self, offset: u64) -> bool {
-        let shared = self.replica().machine.lock();
-        shared.state.jobs().retry_of(offset).is_some() || shared.state.jobs().is_parked(offset)
     }
 
     /// Resolves at the next change of the settings, or at once if the topic has more than `partition_count` partitions.

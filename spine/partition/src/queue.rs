@@ -57,7 +57,7 @@ pub(super) use self::{
     handle::QueueHandle,
     inspection::steps::members_of,
     replays::{fed::FedJobs, progress as replay_progress},
-    rig::with_lost_pulse,
+    rig::{unrecorded_pulse, with_lost_pulse},
 };
 pub use self::{
     composition::schedules::job_of,

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use arqon_proto::{Feature, Offset, PartitionId, Term, TopicClass, limits, wire};
+use arqon_proto::{Offset, PartitionId, Term, TopicClass, limits, wire};
 use arqon_raft::{Group, ProposeError, Status};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
@@ -287,27 +287,6 @@ impl Replica {
     /// Attempts before a job is dead-lettered.
     pub(super) fn attempts_max(&self) -> u32 {
         self.settings().attempts_max
-    }
-
-    /// Checks that this partition may use the features of a format version.
-    ///
-    /// # Errors
-    /// UPGRADE_UNFINISHED if some nodes may not support `format`. OVERLOADED if this log has not recorded the upgrade
-    /// yet.
-    pub(super) fn require_feature(&self, feature: Feature) -> Result<(), Error> {
-        let format = feature.format();
-        if self.settings().format < format {
-            let message =
-                "this feature needs the upgrade to be finished on all nodes; run `arqon cluster finish-upgrade`";
-            return Err(error(ErrorKind::UpgradeUnfinished, message));
-        }
-        if self.machine.lock().state.format() < format {
-            return Err(overloaded(format_args!(
-                "{} has not applied the cluster upgrade yet; retry shortly",
-                self.name()
-            )));
-        }
-        Ok(())
     }
 
     /// Offsets and queues of this replica, whether it leads or not.

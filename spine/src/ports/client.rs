@@ -134,14 +134,7 @@ async fn run(port: Arc<ClientPort>, accepted: Accepted) -> &'static str {
         let port = port.clone();
         let budget = budget.clone();
         let responses = responses.clone();
-        Attached::new(Connection {
-            port,
-            budget,
-            responses,
-            version,
-            shield: client,
-            refreshes_topics: hello.refreshes_topics,
-        })
+        Attached::new(Connection { port, budget, responses, version, shield: client })
     });
     let mut frames = Frames::Connection(reader, attached);
     let mut end = "the client disconnected";

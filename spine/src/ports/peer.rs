@@ -116,9 +116,7 @@ impl PeerPort {
             GetStatus::KIND => {
                 GetStatus::reply(Ok::<_, String>(self.statuses.led_statuses(&GetStatus::read(request)?)))
             }
-            GetClientCaches::KIND => GetClientCaches::reply(Ok::<_, String>(
-                self.router.older_clients.report(&GetClientCaches::read(request)?),
-            )),
+            GetClientCaches::KIND => GetClientCaches::reply(Ok::<_, String>(())),
             RoutedProduce::KIND => {
                 RoutedProduce::reply(produce_here(&self.router, RoutedProduce::read(request)?).await)
             }

@@ -17,7 +17,6 @@ mod leaders;
 mod lost_data;
 mod members;
 mod metadata_log;
-mod older_clients_growth;
 mod one_node;
 mod outdated;
 mod panics;

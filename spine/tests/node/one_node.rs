@@ -350,7 +350,7 @@ async fn the_admin_port_serves_health_checks_and_metrics() {
     for line in [
         r#"arqon_partition_committed{tenant="acme",topic="events",partition="0"} 3"#,
         r#"arqon_partition_leader{tenant="acme",topic="events",partition="0"} 1"#,
-        r#"arqon_build_info{program="test",peer_protocol="versions 1 to 2",client_protocol="version 1"} 1"#,
+        r#"arqon_build_info{program="test",peer_protocol="version 2",client_protocol="version 1"} 1"#,
         "arqon_connections 1",
         "arqon_produce_records_total 3",
         "arqon_produce_commit_seconds_count 1",

@@ -185,7 +185,6 @@ async fn ids_and_keys_keep_their_partitions_through_two_growths_and_a_failover()
     queue.grow(4).await;
     assert_eq!(submit_all(&queue).await, before);
     assert!(queue.sdk.job_by_id(JOBS, "c").await.unwrap().is_some());
-    assert!(queue.spread_keys(true).await.unwrap_err().contains("is unreachable"));
     queue.cluster.shutdown().await;
 }
 
@@ -283,7 +282,7 @@ async fn an_edge_keeps_to_the_earlier_partitions_until_keys_are_spread() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_client_reads_all_jobs_or_is_refused_and_still_submits_and_works() {
+async fn a_client_that_ignores_added_partitions_reads_all_jobs_or_is_refused_and_still_submits_and_works() {
     let queue = Queue::start(1, 1).await;
     queue.submit(NewEvent::new("")).await;
     queue.grow(4).await;
@@ -312,15 +311,10 @@ async fn an_older_client_reads_all_jobs_or_is_refused_and_still_submits_and_work
 
     let headers = vec![(JOB_ID_HEADER.to_owned(), "a".to_owned())];
     queue.write(0, 1, Record { headers, ..Default::default() }).await.unwrap();
-    for look_up in [
-        Body::Fetch(wire::Fetch { bytes_max: 1, ..fetch_from(JOBS, 0) }),
-        list(wire::ListJobs { job_id: "a".into(), ..Default::default() }),
-        list(wire::ListJobs { cursor: Some(1), ..Default::default() }),
-    ] {
-        older.request(look_up, &[]).await.unwrap();
-    }
     assert_eq!(older.work(wire::Work { wait_ms: 20_000, ..work("g") }).await.unwrap().0.leases.len(), 2);
     queue.wait_for_spread(1).await;
+    let refusal = older.work(wire::Work { partition: 3, ..work("g") }).await.unwrap_err();
+    assert!(refusal.code() == ErrorCode::UpgradeUnfinished && refusal.message.contains("upgrade it"), "{refusal:?}");
     queue.cluster.shutdown().await;
 }
 

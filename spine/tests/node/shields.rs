@@ -80,7 +80,7 @@ async fn only_a_shield_can_attach_clients() {
     let (cluster, mut shield) = start().await;
     let mut other = cluster.connect(0, &cluster.admin()).await;
     assert_eq!(code(other.request(attach(1, cluster.admin()), &[]).await), ErrorCode::AuthorizationDenied);
-    // The client id is ignored, as by older servers.
+    // The client id is ignored.
     let id = other.send_of(1, Body::Ping(wire::Ping {}), &[]).await;
     assert!(matches!(other.receive().await.unwrap(), (answered, Ok((Body::Pong(_), _))) if answered == id));
     assert_eq!(other.answered, 0);

@@ -1,5 +1,5 @@
-//! Upgrade from the data directory that release 947deac left when it was killed. All data is served after the upgrade,
-//! and stays correct once the upgrade is finished and topics are re-created.
+//! Upgrade from the data directory that release 947deac left when it was killed. The node raises the format by itself, and
+//! all data is served and stays correct when topics are re-created.
 //!
 //! That release wrote `fixtures/node-947deac`: `kept.events` with 30 events of three keys, `twice.events`, which was
 //! deleted and re-created, and 40 jobs in `a.jobs`. Group `g` has settled 11 of them (job 2 as a dead letter) and holds
@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use arqon_proto::wire;
+use arqon_proto::{FORMAT_MIN, wire};
 use arqon_test_cluster::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
 use wire::{ErrorCode, frame::Body};
 
@@ -70,14 +70,42 @@ async fn write_result(client: &mut Client, lease: &wire::Lease, text: &str) -> R
     client.request(Body::Produce(produce), &[batch(&[text])]).await.map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_of_an_earlier_release_is_served_before_and_after_finishing_the_upgrade() {
+/// A cluster whose only node is stopped, and has the data of the release.
+async fn stopped_cluster() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
     fs::remove_dir_all(cluster.data(0)).unwrap();
     copy(&PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/node-947deac"), &cluster.data(0));
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_format_is_raised_on_a_full_disk_so_that_its_data_can_be_read_and_deleted() {
+    let mut cluster = stopped_cluster().await;
+    let storage = &mut cluster.configs[0].storage;
+    storage.reserve_bytes = u64::MAX >> 1;
+    storage.reserve_percent_max = 100;
+    cluster.restart(0).await;
+    let token = cluster.token("local", &["admin:*", "publish:*", "subscribe:*"]);
+    let mut client = cluster.connect(0, &token).await;
+    until("the disk is known to be full", async || {
+        client.produce("kept.events", 0, batch(&["new"])).await.is_err_and(|it| it.code() == ErrorCode::StorageFull)
+    })
+    .await;
+
+    assert_eq!(client.describe(JOBS).await.unwrap().format, FORMAT_MIN);
+    assert_eq!(read(&mut client, "twice.events", 0).await.len(), 5);
+    let delete = wire::DeleteTopicRequest { topic: "twice.events".into() };
+    cluster.control(0).await.delete_topic(authorized(delete, &token)).await.unwrap();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_an_earlier_release_is_served_at_the_lowest_current_format() {
+    let mut cluster = stopped_cluster().await;
     cluster.restart(0).await;
     cluster.wait_ready().await;
+    assert_eq!(cluster.status(0).await.format, FORMAT_MIN);
     let token = cluster.token("local", &["admin:*", "publish:*", "subscribe:*", "admin:cluster"]);
     let mut client = cluster.connect(0, &token).await;
 
@@ -100,12 +128,8 @@ async fn data_of_an_earlier_release_is_served_before_and_after_finishing_the_upg
     let leases = take(&mut client, 5).await;
     assert_eq!(leases.iter().map(|lease| lease.offset).collect::<Vec<_>>(), [12, 13, 14, 15, 16]);
 
-    // Nothing is written in the new format until the upgrade is finished.
+    // A newer setting needs no `finish-upgrade`.
     let alter = wire::AlterTopicRequest { topic: JOBS.into(), keeps_unworked: Some(true), ..Default::default() };
-    let error = cluster.control(0).await.alter_topic(authorized(alter.clone(), &token)).await.unwrap_err();
-    assert!(error.message().starts_with("UPGRADE_UNFINISHED") && error.message().contains("finish-upgrade"));
-    assert_eq!(cluster.status(0).await.format, 1);
-    cluster.control(0).await.finish_upgrade(authorized(wire::FinishUpgradeRequest {}, &token)).await.unwrap();
     cluster.control(0).await.alter_topic(authorized(alter, &token)).await.unwrap();
 
     // Jobs in flight still get exactly one result.
@@ -125,16 +149,7 @@ async fn data_of_an_earlier_release_is_served_before_and_after_finishing_the_upg
     let leases = take(&mut client, 14).await;
     assert_eq!(leases.len(), 14);
     for lease in &leases {
-        let mut done = write_result(&mut client, lease, &format!("new {} is done", lease.offset)).await;
-        // The results log records the upgrade before it accepts the first result that needs it.
-        if done.as_ref().is_err_and(|error| error.code() == ErrorCode::Overloaded) {
-            until("the results topic accepts topic ids", async || {
-                done = write_result(&mut client, lease, &format!("new {} is done", lease.offset)).await;
-                done.is_ok()
-            })
-            .await;
-        }
-        done.unwrap();
+        write_result(&mut client, lease, &format!("new {} is done", lease.offset)).await.unwrap();
     }
     let results = read(&mut client, RESULTS, 0).await;
     assert_eq!(results.len(), 11 + 1 + 14);

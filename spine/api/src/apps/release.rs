@@ -1,7 +1,6 @@
 //! Checks a promotion or canary of an app against its workers, and completes its command.
 
 use arqon_proto::{
-    Feature,
     lifecycle::check_version,
     wire::{
         AppChange, AppPhase, AppVersion, Canary, ChangeAppCommand, Promotion, QueueSettingsChange, Schedule, WorkerPool,
@@ -55,9 +54,7 @@ impl Change<'_> {
         if self.request.change() == AppChange::Promote && version.replaces != version.version {
             let checks = Vec::from_iter(version.queues.iter().map(|queue| self.check_labels(queue)));
             try_join_all(checks).await?;
-            if self.state.format() >= Feature::UndoneSettings.format() {
-                version.queues.iter_mut().for_each(|queue| self.add_earlier_settings(queue));
-            }
+            version.queues.iter_mut().for_each(|queue| self.add_earlier_settings(queue));
         }
         version.queues.iter_mut().for_each(|queue| queue.time_ms = command.time_ms);
         command.version = Some(version);

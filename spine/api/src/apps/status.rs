@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arqon_proto::{
-    Feature, Need, Session,
+    Need, Session,
     wire::{self, App, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus, Promotion},
 };
 use arqon_spine_cluster::apps::{AppWorkers, observe_jobs};
@@ -82,9 +82,6 @@ impl OperatorApi {
         let is_current = has_current_metadata(&self.router).await && self.receives_heartbeats().await;
         let with_jobs = request.with_jobs && is_current;
         let published = self.router.metadata.published();
-        if !request.app.is_empty() {
-            published.state.require_feature(Feature::Apps)?;
-        }
         let mut by_app = AppWorkers::of_tenant(&self.operators, &session.tenant);
         for app in published.state.apps().iter().filter(|app| app.tenant == session.tenant) {
             by_app.entry(app.name.clone()).or_default();

@@ -1,16 +1,14 @@
 //! Checks the job options of an edge against its topics, and warns about those that it drops.
 
 use arqon_edges::JobOptions;
-use arqon_proto::{Feature, TopicClass, wire::EdgeSpec};
+use arqon_proto::{TopicClass, wire::EdgeSpec};
 use arqon_spine_core::error::{Error, invalid};
 use arqon_spine_metadata::{MetadataState, is_broker_edge};
 
 /// # Errors
-/// VALIDATION_ERROR naming edge and field; UPGRADE_UNFINISHED, since older nodes would ignore the options.
+/// VALIDATION_ERROR naming edge and field.
 pub(crate) fn check(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
     let Some(options) = &edge.job else { return Ok(()) };
-    let is_newer = !options.needs.is_empty() || !options.fairness_key.is_empty();
-    state.require_feature(if is_newer { Feature::EdgeRouting } else { Feature::EdgeOptions })?;
     let reject = |field: &str, problem: String| {
         invalid(&format!("edges.{}.{field}", edge.name), format!("edge {:?}, {field}: {problem}", edge.name))
     };

@@ -1,7 +1,7 @@
 //! The operations of the client that drives a pipeline replay.
 
 use arqon_proto::{
-    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, Feature, LARGE_PAYLOAD_HEADER, Need, Session, Verb,
+    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, LARGE_PAYLOAD_HEADER, Need, Session, Verb,
     provenance::REPLAY_MEMBERS_HEADER,
     wire::{self, metadata_command::Command},
 };
@@ -19,12 +19,9 @@ use crate::authorize;
 const WAITS_FOR_SIZE_MAX: usize = 1 << 10;
 
 impl ReplayApi {
-    /// An older node would apply a command without these fields, so they must not reach the log before the upgrade.
-    pub(super) fn check_pipeline_fields(&self, session: &Session, spec: &wire::ReplaySpec) -> Result<(), Error> {
+    /// A child replay needs the permission that its parent does.
+    pub(super) fn authorize_child(&self, session: &Session, spec: &wire::ReplaySpec) -> Result<(), Error> {
         let state = &self.router.metadata.published().state;
-        if spec.is_pipeline() || spec.is_child() || spec.driver != 0 {
-            state.require_feature(Feature::PipelineReplays)?;
-        }
         if spec.is_child() {
             let parent = state.replay(&session.tenant, &spec.parent)?;
             authorize(session, &Need::Topic(Verb::Admin, &replay_spec(parent).source))?;
@@ -39,7 +36,6 @@ impl ReplayApi {
         let wire::DriveReplayRequest { name, number, driver } = request;
         let before = self.router.metadata.published().state.replay(&session.tenant, &name)?.clone();
         authorize(session, &Need::Topic(Verb::Admin, &replay_spec(&before).source))?;
-        self.router.metadata.published().state.require_feature(Feature::PipelineReplays)?;
         if before.number != number {
             let message = format!("replay {name:?} was deleted and re-created in the meantime");
             return Err(error(ErrorKind::NotFound, message).about("name"));

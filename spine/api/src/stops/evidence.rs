@@ -7,8 +7,6 @@ pub(super) struct Evidence<'a> {
     stop: &'a OperatorStop,
     /// The type's rigs that the stop did not hold when they were read.
     pub(super) unheld: Vec<String>,
-    /// Whether the cluster's format has open pulses.
-    keeps_pulses: bool,
     /// The stop names a rig, or the type that last fired one, so its name is no mistake.
     has_rig: bool,
     open: Vec<QueuePulse>,
@@ -19,11 +17,10 @@ pub(super) struct Evidence<'a> {
 }
 
 impl<'a> Evidence<'a> {
-    pub(super) fn new(stop: &'a OperatorStop, keeps_pulses: bool) -> Self {
+    pub(super) fn new(stop: &'a OperatorStop) -> Self {
         Self {
             stop,
             unheld: Vec::new(),
-            keeps_pulses,
             has_rig: false,
             open: Vec::new(),
             busy: Vec::new(),
@@ -35,10 +32,7 @@ impl<'a> Evidence<'a> {
     /// Adds a queue whose partition has been recovered or restored `recoveries` times. With `is_served`, a gateway
     /// of the type works on it, if only as a standby.
     pub(super) fn add(&mut self, topic: &str, rig: RigState, recoveries: u32, is_served: bool) {
-        if !self.keeps_pulses && (rig.unreported > 0 || rig.reset != 0 || recoveries > 0) {
-            let advice = "check the hardware, then run `arqon cluster finish-upgrade`";
-            self.unchecked.push(format!("{topic} does not record open pulses in this cluster format; {advice}"));
-        } else if recoveries > rig.recoveries {
+        if recoveries > rig.recoveries {
             self.add_unreadable(topic, "it has just been restored or recovered");
         }
         let is_own = |name: &str| name == self.stop.operator_type;
@@ -86,7 +80,7 @@ impl<'a> Evidence<'a> {
         if status.silent {
             status.unconfirmed.clear();
         }
-        // Older clients decide by this list alone.
+        // The list of unconfirmed gateways names whatever may still be on.
         let gateway = |instance| Gateway { operator_id: self.stop.operator_type.clone(), instance };
         let holders = self.open.iter().filter_map(|open| open.pulse.as_ref()?.holder.as_ref());
         for worker in holders.map(|holder| holder.worker.clone()).chain(self.busy) {
@@ -117,7 +111,7 @@ mod tests {
         for (open, is_silent) in [(vec![], true), (vec![OpenPulse::default()], false)] {
             let stop = stop_of("lamp.jobs");
             let holder = Some(RigHolder { worker: "standby".into(), claim: 1, ..Default::default() });
-            let mut evidence = Evidence::new(&stop, true);
+            let mut evidence = Evidence::new(&stop);
             evidence.add("lamp.jobs", RigState { holder, open, ..Default::default() }, 0, false);
             assert_eq!(evidence.conclude(StopStatus::default()).silent, is_silent);
         }
@@ -140,20 +134,18 @@ mod tests {
             open: vec![OpenPulse { holder: rig(kind, Some(true)).holder, ..Default::default() }],
             ..idle()
         };
-        for (case, rig, keeps_pulses, recoveries, is_silent) in [
-            ("idle", idle(), true, 0, true),
-            ("another rig fires", rig("pump", Some(true)), true, 0, true),
-            ("firing", rig("lamp", Some(true)), true, 0, false),
-            ("fired before the upgrade", rig("", Some(true)), true, 0, false),
-            ("a job that has not fired", rig("lamp", Some(false)), true, 0, false),
-            ("open", left_by("lamp"), true, 0, false),
-            ("left open by another type", left_by("pump"), true, 0, false),
-            ("restored", idle(), true, 1, false),
-            ("old format", RigState::default(), false, 0, true),
-            ("old format, unreported", RigState { unreported: 1, ..Default::default() }, false, 0, false),
+        for (case, rig, recoveries, is_silent) in [
+            ("idle", idle(), 0, true),
+            ("another rig fires", rig("pump", Some(true)), 0, true),
+            ("firing", rig("lamp", Some(true)), 0, false),
+            ("fired before the upgrade", rig("", Some(true)), 0, false),
+            ("a job that has not fired", rig("lamp", Some(false)), 0, false),
+            ("open", left_by("lamp"), 0, false),
+            ("left open by another type", left_by("pump"), 0, false),
+            ("restored", idle(), 1, false),
         ] {
             let stop = stop_of("lamp");
-            let mut evidence = Evidence::new(&stop, keeps_pulses);
+            let mut evidence = Evidence::new(&stop);
             evidence.add("bench.jobs", rig, recoveries, false);
             let confirmed = vec![Gateway { operator_id: "lamp".into(), instance: "standby".into() }];
             let status = evidence.conclude(StopStatus { confirmed, ..Default::default() });
@@ -163,6 +155,6 @@ mod tests {
 
     #[test]
     fn an_unknown_type_is_not_silent() {
-        assert!(!Evidence::new(&stop_of("lmap"), true).conclude(StopStatus::default()).silent);
+        assert!(!Evidence::new(&stop_of("lmap")).conclude(StopStatus::default()).silent);
     }
 }

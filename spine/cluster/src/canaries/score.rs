@@ -2,7 +2,7 @@
 
 use arqon_expressions::Score;
 use arqon_proto::{
-    Feature, Need, Permission, Session,
+    Need, Permission, Session,
     wire::{Canary, CanaryScore},
 };
 use arqon_spine_core::error::{Error, ErrorKind, error, invalid, not_found};
@@ -21,7 +21,6 @@ pub fn checked_score(
 ) -> Result<Option<CanaryScore>, Error> {
     let known = running.unwrap_or_default().iter().find_map(|canary| canary.score.clone());
     let Some(mut score) = asked else { return Ok(known) };
-    state.require_feature(Feature::CanaryOutcomes)?;
     Score::compile(&score.expression).map_err(|problem| invalid("score", problem))?;
     if score.topic.is_empty() && topics.len() == 1 {
         score.topic = topics[0].to_owned();

@@ -10,11 +10,7 @@ use arqon_proto::NodeId;
 use arqon_raft::Group;
 use arqon_spine_core::{
     capacity::Capacity,
-    peer::{
-        call_with_timeout,
-        requests::{GetHealth, GetReport},
-        status::HealthReport,
-    },
+    peer::{call_with_timeout, requests::GetHealth, status::HealthReport},
 };
 use arqon_storage::SpaceState;
 use futures_util::future::join_all;
@@ -117,7 +113,7 @@ impl HealthMonitor {
         let limit = self.capacity.replica_limit();
         HealthReport {
             halted: self.router.replicas.halted().into_keys().map(|group| group.0).collect(),
-            replica_count_max: Some(limit.count),
+            replica_count_max: limit.count,
             replica_limit: limit.cause,
             metadata_committed: Some(self.router.metadata.reported_index().0),
             has_quarantined: Some(!self.router.replicas.quarantined().is_empty()),
@@ -137,27 +133,15 @@ impl HealthMonitor {
             let peer = PeerHealth {
                 time: PeerTime { at, wall_ms: report.wall_ms, held: report.held_time },
                 is_disk_low: report.is_disk_low,
-                disk_headroom: report.disk_headroom.unwrap_or(if report.is_disk_low { 0 } else { i64::MAX }),
+                disk_headroom: report.disk_headroom(),
                 is_skewed: report.is_skewed,
                 is_slow: report.is_slow,
                 has_quarantined: report.has_quarantined,
             };
-            self.compare_metadata(node, &report).await;
+            self.router.metadata.note_committed(report.metadata_committed().into());
             Some(((node, peer), (node, report.token_keys)))
         });
         join_all(calls).await.into_iter().flatten().collect()
-    }
-
-    async fn compare_metadata(&self, node: NodeId, report: &HealthReport) {
-        let metadata = &self.router.metadata;
-        if let Some(index) = report.metadata_committed {
-            metadata.note_committed(index.into());
-        } else if metadata.unconfirmed_time() > 3 * INTERVAL / 2
-            // An older node has the index only in its full report, which costs more.
-            && let Ok(report) = call_with_timeout::<GetReport>(RESPONSE_TIMEOUT, &self.router.host, node, &()).await
-        {
-            metadata.note_committed(report.metadata_applied.into());
-        }
     }
 
     fn groups(&self) -> Vec<Group> {

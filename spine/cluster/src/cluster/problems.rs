@@ -37,8 +37,8 @@ impl Reports {
         let now = health.clock.now_seconds();
         let certificates = readiness.certificates().into_iter().flat_map(|certificates| certificates.problems(now));
         let relayed = router.host.relayed_peers().into_iter();
-        let relayed =
-            relayed.map(|(node, relay)| format!("no direct link to node {node}, so its traffic {}", through(relay)));
+        let relayed = relayed
+            .map(|(node, relay)| format!("no direct link to node {node}, so its traffic goes through node {relay};"));
         let (damaged, repaired) = router.replicas.damage();
         let failed = router.replicas.problems();
         let archive = (self.archive_problems)();
@@ -68,11 +68,6 @@ impl Reports {
     }
 }
 
-/// The words of a link problem that name the relay. Nodes up to 0.5.0 report their links only in this way.
-pub(super) fn through(relay: NodeId) -> String {
-    format!("goes through node {relay};")
-}
-
 /// The problems of all nodes, and those that only their combined `reports` show.
 pub fn cluster_problems(status: &wire::ClusterStatusResponse, reports: &[(NodeId, Report)]) -> wire::ProblemList {
     let mut problems = Vec::new();
@@ -96,13 +91,8 @@ pub fn cluster_problems(status: &wire::ClusterStatusResponse, reports: &[(NodeId
             }
             Some(_) => {}
         }
-        let reported_count = report.map_or(0, |report| report.problems.len());
         for (index, line) in node.problems.iter().enumerate() {
-            let kind = match report.and_then(|report| report.problem_kinds.get(index)) {
-                Some(kind) => kind,
-                None if index < reported_count => "unknown",
-                None => "settings",
-            };
+            let kind = report.and_then(|report| report.problem_kinds.get(index)).map_or("settings", String::as_str);
             if kind != REPAIRED {
                 add(id, kind, line.clone());
             }

@@ -1,12 +1,8 @@
 //! Status reports that nodes exchange.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_NEWEST, GroupId, NodeId, PEER_VERSIONS, wire};
+use arqon_proto::{FORMAT_MIN, FORMAT_NEWEST, GroupId, NodeId, PEER_VERSIONS, wire};
 use arqon_raft::Group;
 use arqon_spine_core::{
     capacity::Capacity,
@@ -74,10 +70,10 @@ impl Reports {
             problem_kinds,
             quarantined: self.router.replicas.quarantined(),
             moves: self.membership.moves(),
-            slow: self.health.is_slow.load(Ordering::Relaxed),
             program: self.program.clone(),
             settings: Some(self.settings.clone()),
             peer_version_max: PEER_VERSIONS.max(),
+            format_min: FORMAT_MIN,
             format_max: FORMAT_NEWEST,
             not_ready: self.readiness.not_ready().unwrap_or_default(),
             metadata_applied,

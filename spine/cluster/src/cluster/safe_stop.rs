@@ -2,12 +2,12 @@
 //!
 //! A replica counts only on evidence: its node has just reported, and neither it nor its leader sees a fault.
 
-use arqon_proto::{Feature, GroupId, NodeId, wire};
+use arqon_proto::{GroupId, NodeId, wire};
 use arqon_raft::DIVERGED;
 use arqon_spine_core::peer::status::Report;
 use arqon_spine_metadata::replica_on;
 
-use super::{Reports, problems::through, ready::BEHIND_LEADER};
+use super::{Reports, ready::BEHIND_LEADER};
 
 /// A one-line reason why this node must not be stopped now: partitions would lose their quorum of caught-up
 /// replicas, other nodes would lose their link, or the node would not return. Partitions with one or two replicas always
@@ -110,10 +110,6 @@ impl View<'_> {
     fn relayed_pair(&self) -> Option<(NodeId, NodeId)> {
         let is_linked = |from: u64, to: u64| self.report(from).is_some_and(|report| report.linked.contains(&to));
         let needs_relay = |from: u64, report: &Report, to: u64| {
-            if report.format_max < Feature::HeldTime.format() {
-                let relayed = format!("to node {to}, so its traffic {}", through(NodeId(self.node)));
-                return report.problems.iter().any(|problem| problem.contains(&relayed));
-            }
             let has_other_relay = report.linked.iter().any(|relay| *relay != self.node && is_linked(*relay, to));
             !is_linked(from, to) && !has_other_relay
         };
@@ -127,7 +123,6 @@ impl View<'_> {
 
 #[cfg(test)]
 mod tests {
-    use arqon_proto::FORMAT_NEWEST;
     use arqon_spine_core::peer::status::Lagging;
 
     use super::*;
@@ -136,7 +131,7 @@ mod tests {
     fn reports(count: u64) -> Vec<(NodeId, Report)> {
         let report = |node| {
             let linked = (1..=count).filter(|other| *other != node).collect();
-            (NodeId(node), Report { linked, format_max: FORMAT_NEWEST, ..Report::default() })
+            (NodeId(node), Report { linked, ..Report::default() })
         };
         (1..=count).map(report).collect()
     }
@@ -148,10 +143,6 @@ mod tests {
             reports[1].1.linked.retain(|node| *node != 3);
             assert_eq!(View { node, reports: &reports }.relayed_pair(), expected, "{count} nodes");
         }
-        let mut reports = reports(3);
-        let problem = "no direct link to node 3, so its traffic goes through node 1; check the network".to_owned();
-        reports[1].1 = Report { problems: vec![problem], format_max: 18, ..Report::default() };
-        assert!(View { node: 1, reports: &reports }.relayed_pair().is_some(), "the report of 0.5.0");
     }
 
     #[test]

@@ -39,11 +39,11 @@ impl TokenKeys {
         self.lacking.load(Relaxed)
     }
 
-    /// Records the other nodes' reports. Older versions report no keys.
+    /// Records the other nodes' reports.
     pub(crate) fn record(&self, reports: Vec<(NodeId, Vec<u64>)>) {
         let mut others = self.others.lock();
         let now = Instant::now();
-        others.extend(reports.into_iter().filter(|(_, keys)| !keys.is_empty()).map(|(node, keys)| (node, (now, keys))));
+        others.extend(reports.into_iter().map(|(node, keys)| (node, (now, keys))));
         others.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);
         let node_count = others.len() + 1;
         let mut counts = HashMap::<u64, usize>::new();
@@ -79,9 +79,6 @@ mod tests {
         assert_eq!(keys.problem(), None, "a key rotation that has started on another node");
         keys.record(vec![(NodeId(3), vec![2])]);
         assert!(keys.problem().unwrap().contains("auth.keys"));
-        // An older version reports no keys, so the node's previous report still counts.
-        keys.record(vec![(NodeId(3), vec![])]);
-        assert_eq!(keys.lacking(), 1);
         keys.record(vec![(NodeId(2), vec![1]), (NodeId(3), vec![1])]);
         assert_eq!(keys.lacking(), 0);
         let pair = TokenKeys::new(&[1]);

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{Feature, Issuer, NodeId, limits::ISSUER_RESPONSE_SIZE_MAX, usable_keys, wire};
+use arqon_proto::{Issuer, NodeId, limits::ISSUER_RESPONSE_SIZE_MAX, usable_keys, wire};
 use arqon_spine_core::{
     extensions::Providers,
     peer::{Opaque, call, requests::RefetchKeys},
@@ -71,7 +71,7 @@ impl KeyFetcher {
             let due = self.due(issuer).max(retry_at);
             let due = if is_wanted { due.min(unknown_at[0]) } else { due };
             tokio::select! {
-                () = async { self.wait_for_key_storage(issuer).await; sleep_until(due).await } => {}
+                () = async { self.metadata.migrated().await; sleep_until(due).await } => {}
                 () = unknown.notified(), if !is_wanted => {
                     is_wanted = true;
                     continue;
@@ -98,21 +98,6 @@ impl KeyFetcher {
                     retry_at = Instant::now() + RETRY_INTERVAL;
                 }
             }
-        }
-    }
-
-    /// Waits until the cluster format supports issuer keys. A new cluster raises its format before it gets a lease key.
-    async fn wait_for_key_storage(&self, issuer: &Issuer) {
-        let mut published = self.metadata.watch();
-        let _ = published
-            .wait_for(|now| now.state.format() >= Feature::Identity.format() || !now.lease_keys.is_empty())
-            .await;
-        if self.metadata.published().state.format() < Feature::Identity.format() {
-            tracing::warn!(
-                issuer = issuer.issuer,
-                "tokens of this issuer are rejected until `arqon cluster finish-upgrade` is run"
-            );
-            let _ = published.wait_for(|now| now.state.format() >= Feature::Identity.format()).await;
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use arqon_edges::LANGUAGE;
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{TopicClass, wire};
 use arqon_spine_metadata::{MetadataState, Topic, current, failed_topic};
 use arqon_spine_partition::{EdgeSettings, Edges};
 use wire::CircuitState;
@@ -49,7 +49,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         }),
         failed: topic(&failed_topic(&circuit.name)).map(target),
         // Existing edges switch too, at the entry that the leader of their source writes after the upgrade.
-        language: if state.format() >= Feature::EdgeOptions.format() { LANGUAGE } else { 1 },
+        language: LANGUAGE,
         when: spec.when.clone(),
         map: spec.map.clone(),
         key: spec.key.clone(),
@@ -63,12 +63,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         definition,
         is_earliest: spec.earliest,
         first_partition_count: edge.first_partition_count,
-        // Older nodes do not report the progress that such a wait needs.
-        ungated_partition_count: if state.format() >= Feature::KeyOrder.format() {
-            from.first_partition_count
-        } else {
-            u32::MAX
-        },
+        ungated_partition_count: from.first_partition_count,
         starts: edge.history.as_ref().map(|history| history.starts.clone()).unwrap_or_default(),
         starts_stopped,
         is_paused: edge.paused,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use arqon_proto::{
-    Feature, OPERATOR_TOPIC, SYSTEM_TENANT,
+    FORMAT_MIN, OPERATOR_TOPIC, SYSTEM_TENANT,
     wire::{self, ClusterBackup, PartitionPlacement, ReplayPhase, ReplicaNode},
 };
 use arqon_spine_core::replay_state::{has_ended, replay_spec};
@@ -55,7 +55,7 @@ pub(super) fn restored(
                 changed: true,
                 recoveries: recoveries + 1,
                 restores: if is_stale { 0 } else { restores + 1 },
-                restored_end: ends.get(&group).copied().filter(|_| state.format >= Feature::RestoredEnd.format()),
+                restored_end: ends.get(&group).copied(),
                 ..Default::default()
             };
         }
@@ -74,8 +74,8 @@ pub(super) fn restored(
     }
     stop_replays(&mut state.replays, backup.time_ms, warnings);
     stop_operations(&mut state);
-    // The hold needs this format. The partitions keep theirs, and their leaders raise it as in an upgrade.
-    state.format = state.format.max(Feature::RestoreHold.format());
+    // The partitions keep their format, and their leaders raise it as in an upgrade.
+    state.format = state.format.max(FORMAT_MIN);
     state.restore_hold = Some(wire::RestoreHold { backup_time_ms: backup.time_ms, next_topic: state.next_topic });
     for next in [&mut state.next_topic, &mut state.next_edge, &mut state.next_replay] {
         *next += SKIPPED_ID_COUNT;

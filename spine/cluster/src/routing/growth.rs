@@ -8,7 +8,7 @@ mod queues;
 
 use std::time::Duration;
 
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{TopicClass, wire};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
     state::{
@@ -90,10 +90,6 @@ fn is_queue(topic: &wire::TopicConfig) -> bool {
 
 async fn inbound_edges(statuses: &PartitionStatuses, target: &Topic) -> Vec<InboundEdge> {
     let state = &statuses.router.metadata.published().state;
-    // Older nodes do not report an edge's partition counts.
-    if state.format() < Feature::KeyOrder.format() {
-        return Vec::new();
-    }
     let mut calls = Vec::new();
     for circuit in state.circuits() {
         for edge in circuit.edges.iter().filter(|edge| edge.to_topic == target.id) {
@@ -138,8 +134,7 @@ pub async fn check_inbound_edges(
 /// Waits for a limited time until all partitions of `topic` accept writes with its partition count.
 pub async fn wait_for_switch(statuses: &PartitionStatuses, topic: &Topic) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    while statuses.router.metadata.published().state.format() >= Feature::KeyOrder.format() && Instant::now() < deadline
-    {
+    while Instant::now() < deadline {
         let leaders = statuses.leader_statuses(topic).await;
         if leaders.iter().all(|leader| has_logged(leader, topic.key_partition_count())) {
             return;
@@ -159,9 +154,7 @@ pub async fn next_partition_count(
     let router = &statuses.router;
     let first_count = topic.first_partition_count.max(1);
     // No key moves to a partition that the topic was created with, or that is beyond the count.
-    if router.metadata.published().state.format() < Feature::KeyOrder.format()
-        || (logged == 0 && (partition < first_count || partition >= wanted))
-    {
+    if logged == 0 && (partition < first_count || partition >= wanted) {
         return Some(wanted);
     }
     // After two increases, an edge reaches the second count only if its outputs with the first are accepted.

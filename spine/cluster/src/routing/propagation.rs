@@ -49,9 +49,6 @@ impl Router {
     /// Serves [`RefreshMetadata`]: waits until this node acts on the entries through `index`, and its deletions under
     /// older settings have ended. Returns whether that has happened.
     pub async fn apply_metadata(&self, index: RaftIndex) -> bool {
-        if index.0 == 0 {
-            return self.refresh_replicas().await;
-        }
         self.metadata.note_committed(index);
         let applied = async {
             self.metadata.applied_through(index).await;

@@ -33,7 +33,7 @@ impl From<Error> for wire::Error {
             ErrorKind::UpgradeUnfinished => of(ErrorCode::UpgradeUnfinished),
             ErrorKind::BudgetExceeded => of(ErrorCode::BudgetExceeded),
             ErrorKind::OperatorStopped => of(ErrorCode::OperatorStopped),
-            // Older gateways postpone a job for this code, without using an attempt.
+            // Gateways postpone a job for this code, without using an attempt.
             ErrorKind::NotApproved => Self { exact: ErrorCode::NotApproved.into(), ..of(ErrorCode::OperatorStopped) },
             ErrorKind::EffectUnknown => of(ErrorCode::EffectUnknown),
             ErrorKind::Damaged => of(ErrorCode::Damaged),

@@ -62,18 +62,18 @@ fn an_operator_is_live_while_it_sends_heartbeats_and_its_expiry_is_reported() {
     let ada = session("acme", "execute:genesis");
     let admitted = |id: &str| operators.admit(&ada, id, "w").map_err(|error| error.kind);
     assert_eq!(admitted("g1"), Err(ErrorKind::NotFound));
-    operators.follow(&operators.rewrite(&ada, &registration("genesis"), true).unwrap(), seen(start));
+    operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(start));
     assert_eq!(admitted("g1").unwrap().version, "1");
-    operators.follow(&operators.rewrite(&ada, &heartbeat(false), true).unwrap(), seen(start + EXPIRY / 2));
+    operators.follow(&operators.rewrite(&ada, &heartbeat(false)).unwrap(), seen(start + EXPIRY / 2));
     assert!(operators.expire(start + EXPIRY).is_empty());
     let dead = DeadInstance { key: key(""), others: Vec::new() };
     assert_eq!(operators.expire(start + EXPIRY * 2), std::slice::from_ref(&dead));
     assert!(operators.expire(start + EXPIRY * 2).is_empty(), "an expiry is reported once");
     let expired = operators.admit(&ada, "g1", "w").unwrap_err();
     assert!(expired.kind == ErrorKind::NotFound && expired.message.contains("g1"));
-    operators.follow(&operators.rewrite(&ada, &heartbeat(false), true).unwrap(), seen(start + EXPIRY * 3));
+    operators.follow(&operators.rewrite(&ada, &heartbeat(false)).unwrap(), seen(start + EXPIRY * 3));
     assert!(admitted("g1").is_ok(), "a heartbeat brings it back");
-    let left = operators.follow(&operators.rewrite(&ada, &heartbeat(true), true).unwrap(), seen(start + EXPIRY * 3));
+    let left = operators.follow(&operators.rewrite(&ada, &heartbeat(true)).unwrap(), seen(start + EXPIRY * 3));
     assert_eq!(left, [dead]);
     assert!(admitted("g1").is_err());
 }
@@ -83,7 +83,7 @@ fn instances_of_one_operator_expire_independently() {
     let operators = Operators::default();
     let start = Instant::now();
     let ada = session("acme", "execute:genesis");
-    let publish = |batch: Batch, at| operators.follow(&operators.rewrite(&ada, &batch, true).unwrap(), seen(at));
+    let publish = |batch: Batch, at| operators.follow(&operators.rewrite(&ada, &batch).unwrap(), seen(at));
     for instance in ["one", "two", ""] {
         assert!(publish(registration_of("genesis", instance), start).is_empty());
     }
@@ -99,7 +99,7 @@ fn instances_of_one_operator_expire_independently() {
     assert!(operators.admit(&ada, "g1", "two-again").is_ok());
     assert_eq!(operators.expire(start + EXPIRY * 2).len(), 2);
     assert!(operators.admit(&ada, "g1", "two-again").unwrap_err().message.contains("expired"));
-    let unknown = operators.rewrite(&ada, &heartbeat_of(false, "two"), true).unwrap_err();
+    let unknown = operators.rewrite(&ada, &heartbeat_of(false, "two")).unwrap_err();
     assert_eq!(unknown.kind, ErrorKind::NotFound, "the instance must register again");
 }
 
@@ -107,7 +107,7 @@ fn instances_of_one_operator_expire_independently() {
 fn a_late_heartbeat_restores_an_instance_that_expired_beside_a_live_one() {
     let operators = Operators::default();
     let ada = session("acme", "execute:genesis");
-    let stored = |batch: Batch| operators.rewrite(&ada, &batch, true).unwrap();
+    let stored = |batch: Batch| operators.rewrite(&ada, &batch).unwrap();
     let start = Instant::now();
     operators.follow(&stored(registration_of("genesis", "g1-00000000000a")), seen(start));
     operators.follow(&stored(registration_of("genesis", "g1-00000000000b")), seen(start + EXPIRY));
@@ -122,7 +122,7 @@ fn a_late_heartbeat_restores_an_instance_that_expired_beside_a_live_one() {
 fn a_process_whose_registration_is_late_does_not_act_as_another_version() {
     let operators = Operators::default();
     let ada = session("acme", "execute:genesis");
-    let first = operators.rewrite(&ada, &registration_of("genesis", "g1-00000000000a"), true).unwrap();
+    let first = operators.rewrite(&ada, &registration_of("genesis", "g1-00000000000a")).unwrap();
     operators.follow(&first, seen(Instant::now()));
     assert_eq!(operators.admit(&ada, "g1", "g1-00000000000b").unwrap_err().kind, ErrorKind::NotFound);
     assert!(operators.admit(&ada, "g1", "named-by-hand").is_ok());
@@ -141,7 +141,7 @@ fn a_token_for_one_version_cannot_act_as_another_that_shares_its_operator_id() {
     let old = session("acme", "execute:genesis@1");
     let new = session("acme", "execute:genesis@2");
     let first = registration_of("genesis", "one");
-    operators.follow(&operators.rewrite(&old, &first, true).unwrap(), seen(Instant::now()));
+    operators.follow(&operators.rewrite(&old, &first).unwrap(), seen(Instant::now()));
     assert_eq!(operators.admit(&old, "g1", "one").unwrap().version, "1");
     assert_eq!(operators.confirm_stop(&old, "g1", "one", 7, &[]).unwrap(), "genesis");
     assert_eq!(operators.admit(&new, "g1", "one").unwrap_err().kind, ErrorKind::Denied);
@@ -151,7 +151,7 @@ fn a_token_for_one_version_cannot_act_as_another_that_shares_its_operator_id() {
     let known = operators.list("acme").remove(0).registration.unwrap();
     let replacement = wire::OperatorRegistration { version: "2".into(), ..known }.encode_to_vec();
     for batch in [first, heartbeat_of(true, "one"), batch(REGISTRATION_SCHEMA, replacement)] {
-        assert_eq!(operators.rewrite(&new, &batch, true).unwrap_err().kind, ErrorKind::Denied);
+        assert_eq!(operators.rewrite(&new, &batch).unwrap_err().kind, ErrorKind::Denied);
     }
 }
 
@@ -159,16 +159,16 @@ fn a_token_for_one_version_cannot_act_as_another_that_shares_its_operator_id() {
 fn tenant_and_type_come_from_the_token_alone() {
     let operators = Operators::default();
     let ada = session("acme", "execute:genesis");
-    operators.follow(&operators.rewrite(&ada, &registration("genesis"), true).unwrap(), seen(Instant::now()));
+    operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(Instant::now()));
     assert_eq!((operators.list("acme").len(), operators.list("other").len()), (1, 0));
-    let denied = operators.rewrite(&ada, &registration("nvm"), true).unwrap_err();
+    let denied = operators.rewrite(&ada, &registration("nvm")).unwrap_err();
     assert_eq!((denied.kind, denied.field.as_str()), (ErrorKind::Denied, "nvm"));
     let eve = session("other", "execute:*");
-    assert_eq!(operators.rewrite(&eve, &heartbeat(true), true).unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(operators.rewrite(&eve, &heartbeat(true)).unwrap_err().kind, ErrorKind::NotFound);
     assert_eq!(operators.admit(&eve, "g1", "w").unwrap_err().kind, ErrorKind::NotFound);
     let bob = session("acme", "execute:nvm");
     assert_eq!(operators.admit(&bob, "g1", "w").unwrap_err().kind, ErrorKind::Denied);
-    assert_eq!(operators.rewrite(&bob, &heartbeat(true), true).unwrap_err().kind, ErrorKind::Denied);
+    assert_eq!(operators.rewrite(&bob, &heartbeat(true)).unwrap_err().kind, ErrorKind::Denied);
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn invalid_registrations_are_rejected() {
         (batch(REGISTRATION_SCHEMA, nameless.encode_to_vec()), "operator_id"),
         (batch(REGISTRATION_SCHEMA, vec![]), "operator_id"),
     ] {
-        assert_eq!(operators.rewrite(&ada, &batch, true).unwrap_err().field, field);
+        assert_eq!(operators.rewrite(&ada, &batch).unwrap_err().field, field);
     }
 }
 
@@ -192,7 +192,7 @@ fn an_old_registration_does_not_make_an_operator_live() {
     let operators = Operators::default();
     let ada = session("acme", "execute:genesis");
     let old = Observation { is_fresh: false, ..seen(Instant::now()) };
-    operators.follow(&operators.rewrite(&ada, &registration("genesis"), true).unwrap(), old);
+    operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), old);
     assert!(operators.admit(&ada, "g1", "w").unwrap_err().message.contains("expired"));
     assert!(operators.expire(Instant::now()).is_empty());
 }
@@ -202,7 +202,7 @@ fn a_pause_of_the_node_does_not_expire_operators() {
     let operators = Operators::default();
     let start = Instant::now();
     let ada = session("acme", "execute:genesis");
-    operators.follow(&operators.rewrite(&ada, &registration("genesis"), true).unwrap(), seen(start));
+    operators.follow(&operators.rewrite(&ada, &registration("genesis")).unwrap(), seen(start));
     operators.extend_deadlines(EXPIRY * 4);
     assert!(operators.expire(start + EXPIRY * 4).is_empty());
     assert_eq!(operators.expire(start + EXPIRY * 5).len(), 1);
@@ -235,7 +235,7 @@ fn renewal(roster: &str, count: usize) -> Batch {
 }
 
 fn write(operators: &Operators, tenant: &str, batch: &Batch, at: Instant) -> Result<(), Error> {
-    operators.follow(&operators.rewrite(&session(tenant, "execute:*"), batch, true)?, seen(at));
+    operators.follow(&operators.rewrite(&session(tenant, "execute:*"), batch)?, seen(at));
     Ok(())
 }
 
@@ -245,7 +245,7 @@ fn a_roster_keeps_exactly_its_current_members_alive() {
     let start = Instant::now();
     write(&operators, "acme", &tasks("a", 0..200), start).unwrap();
     write(&operators, "other", &tasks("a", 0..5), start).unwrap();
-    let in_flight = operators.rewrite(&session("acme", "execute:*"), &renewal("a", 200), true).unwrap();
+    let in_flight = operators.rewrite(&session("acme", "execute:*"), &renewal("a", 200)).unwrap();
     write(&operators, "acme", &heartbeat(true), start).unwrap();
     operators.follow(&in_flight, seen(start + EXPIRY / 2));
     assert_eq!(operators.expire(start + EXPIRY).len(), 5);
@@ -261,17 +261,16 @@ fn a_roster_keeps_exactly_its_current_members_alive() {
 }
 
 #[test]
-fn a_roster_needs_an_upgraded_cluster_and_permission_for_every_member() {
+fn a_roster_needs_permission_for_every_member() {
     let operators = Operators::default();
     write(&operators, "acme", &tasks("a", 0..2), Instant::now()).unwrap();
-    for (tenant, permission, batch, has_rosters, kind) in [
-        ("acme", "execute:*", renewal("a", 2), false, ErrorKind::UpgradeUnfinished),
-        ("acme", "execute:g0", renewal("a", 2), true, ErrorKind::Denied),
-        ("other", "execute:*", renewal("a", 2), true, ErrorKind::NotFound),
-        ("acme", "execute:*", in_roster("a", ROSTER_SCHEMA, [b"two".to_vec()]), true, ErrorKind::Invalid),
-        ("acme", "execute:*", in_roster("a", ROSTER_SCHEMA, vec![b"2".to_vec(); 2]), true, ErrorKind::Invalid),
+    for (tenant, permission, batch, kind) in [
+        ("acme", "execute:g0", renewal("a", 2), ErrorKind::Denied),
+        ("other", "execute:*", renewal("a", 2), ErrorKind::NotFound),
+        ("acme", "execute:*", in_roster("a", ROSTER_SCHEMA, [b"two".to_vec()]), ErrorKind::Invalid),
+        ("acme", "execute:*", in_roster("a", ROSTER_SCHEMA, vec![b"2".to_vec(); 2]), ErrorKind::Invalid),
     ] {
-        assert_eq!(operators.rewrite(&session(tenant, permission), &batch, has_rosters).unwrap_err().kind, kind);
+        assert_eq!(operators.rewrite(&session(tenant, permission), &batch).unwrap_err().kind, kind);
     }
 }
 

@@ -16,18 +16,17 @@ use crate::error::{Error, ErrorKind, bad_batch, error, invalid, not_found};
 
 impl Operators {
     /// Validates a client's batch for the operator topic and sets each record's key to `tenant/operator_id` or
-    /// `tenant/roster`. The payload has no tenant, and a client-supplied key cannot be trusted. `has_rosters` is whether
-    /// all nodes understand the heartbeat of a roster.
+    /// `tenant/roster`. The payload has no tenant, and a client-supplied key cannot be trusted.
     ///
     /// # Errors
-    /// VALIDATION_ERROR naming the field, AUTHORIZATION_DENIED naming the type, UPGRADE_UNFINISHED, or
+    /// VALIDATION_ERROR naming the field, AUTHORIZATION_DENIED naming the type, or
     /// TARGET_NOT_FOUND for a heartbeat from an unregistered operator.
-    pub fn rewrite(&self, session: &Session, batch: &Batch, has_rosters: bool) -> Result<Batch, Error> {
+    pub fn rewrite(&self, session: &Session, batch: &Batch) -> Result<Batch, Error> {
         if batch.header.record_count as usize > limits::BATCH_RECORD_COUNT_MAX || batch.header.record_count == 0 {
             return Err(invalid("record count", "the batch is empty or has too many records"));
         }
         let mut builder = BatchBuilder::new();
-        let mut check = BatchCheck { session, has_rosters, has_renewed_roster: false, joining: BTreeSet::new() };
+        let mut check = BatchCheck { session, has_renewed_roster: false, joining: BTreeSet::new() };
         let visited = records(batch, |_, record| {
             let id = check.record(&self.lock(), &record)?;
             let key = Bytes::from(format!("{}/{id}", session.tenant));
@@ -43,7 +42,6 @@ impl Operators {
 
 struct BatchCheck<'a> {
     session: &'a Session,
-    has_rosters: bool,
     has_renewed_roster: bool,
     /// The instances that become live through the records so far.
     joining: BTreeSet<OperatorKey>,
@@ -99,10 +97,6 @@ impl BatchCheck<'_> {
     }
 
     fn roster(&mut self, registry: &Registry, record: &RecordRef<'_>) -> Result<String, Error> {
-        if !self.has_rosters {
-            let message = "rosters need the upgrade to be finished on all nodes; run `arqon cluster finish-upgrade`";
-            return Err(error(ErrorKind::UpgradeUnfinished, message));
-        }
         // Each one costs every node a step per instance.
         if std::mem::replace(&mut self.has_renewed_roster, true) {
             return Err(invalid("schema", format!("a batch may have only one {ROSTER_SCHEMA} record")));

@@ -1,7 +1,7 @@
 //! The requests that a node sends to a particular other node. `routing/leader_requests.rs` has those that go to
 //! whichever node leads a partition.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use arqon_proto::{Batch, NodeId, wire};
 use arqon_raft::Host;
@@ -32,7 +32,7 @@ requests! {
     SubmitCommand = "metadata": Opaque => Opaque;
     /// Asks the metadata leader for the log index that a starting node must apply.
     GetCommitted = "metadata-committed": () => Numbers<1>;
-    /// Responds once the node acts on the metadata through this index. With 0, and in 0.4.0, it asks the leader.
+    /// Responds once the node acts on the metadata through this index.
     RefreshMetadata = "refresh-metadata": u64 => bool;
     /// Asks what the cluster knows about a node id.
     LookUpNode = "who": Numbers<1> => NodeLookup;
@@ -71,8 +71,8 @@ requests! {
     GetReplicaStatus = "standing": () => ReplicaStatus;
     /// Returns the status of those requested partitions that the node leads.
     GetStatus = "status": wire::StatusRequest => wire::StatusAnswer;
-    /// Asks what a node's older clients have cached of a results topic, or bars some of them from its queue's jobs.
-    GetClientCaches = "client-caches": CachesRequest => CachedTopics;
+    /// Nodes of 0.6.0 ask this before they spread the keys of a queue, and need only a response.
+    GetClientCaches = "client-caches": () => ();
     /// Tells the metadata leader that a client presented an unknown key for this issuer.
     RefetchKeys = "ask-provider": Opaque => ();
     /// Asks the metadata leader for the issuers' keys and the revocations. Other nodes refuse.
@@ -87,44 +87,6 @@ requests! {
     RoutedProduce = "produce": Opaque => Opaque;
     /// Sends the outputs of a circuit edge to the leader of the target partition.
     Derive = "derive": Outputs => wire::DeriveAnswer;
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct CachesRequest {
-    #[prost(uint64, tag = "1")]
-    pub topic_id: u64,
-    /// `None` asks about all clients.
-    #[prost(fixed64, optional, tag = "2")]
-    pub client_id: Option<u64>,
-    /// If not empty, nothing is reported. By client: the first partition from which it gets no jobs.
-    #[prost(btree_map = "fixed64, uint32", tag = "3")]
-    pub barred: BTreeMap<u64, u32>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct CachedTopics {
-    #[prost(message, repeated, tag = "1")]
-    pub caches: Vec<CachedTopic>,
-}
-
-/// What is known about a client's copy of a results topic's description.
-#[derive(Clone, PartialEq, Message)]
-pub struct CachedTopic {
-    #[prost(fixed64, tag = "1")]
-    pub client_id: u64,
-    #[prost(string, tag = "2")]
-    pub program: String,
-    /// Empty if the client has not polled.
-    #[prost(string, tag = "3")]
-    pub worker: String,
-    /// The partitions in the last description that it got; 0 if none is known.
-    #[prost(uint32, tag = "4")]
-    pub described_count: u32,
-    /// The topic's partitions when its worker started; 0 if unknown.
-    #[prost(uint32, tag = "5")]
-    pub started_count: u32,
-    #[prost(bool, tag = "6")]
-    pub is_connected: bool,
 }
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -221,7 +183,7 @@ pub struct Lost {
     /// Whether its partitions are lost too.
     #[prost(bool, tag = "3")]
     pub all: bool,
-    /// Identifies the requesting process; 0 from versions that do not send it.
+    /// Identifies the requesting process.
     #[prost(uint64, tag = "4")]
     pub process_id: u64,
 }

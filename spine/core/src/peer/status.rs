@@ -26,22 +26,21 @@ pub struct HealthReport {
     /// Groups whose replica a panic has stopped there.
     #[prost(uint64, repeated, tag = "6")]
     pub halted: Vec<u64>,
-    /// The number of partition replicas that it can hold; absent from versions that do not report it.
-    #[prost(uint64, optional, tag = "7")]
-    pub replica_count_max: Option<u64>,
+    /// The number of partition replicas that it can hold.
+    #[prost(uint64, tag = "7")]
+    pub replica_count_max: u64,
     /// The process resource limit that determines that number.
     #[prost(string, tag = "8")]
     pub replica_limit: String,
-    /// The highest index of the metadata that it knows to be committed; absent up to 0.4.0.
+    /// The highest index of the metadata that it knows to be committed.
     #[prost(uint64, optional, tag = "9")]
     pub metadata_committed: Option<u64>,
-    /// See `Store::headroom`; absent up to 0.4.0.
+    /// See `Store::headroom`.
     #[prost(sint64, optional, tag = "10")]
     pub disk_headroom: Option<i64>,
-    /// Whether one of its replicas is quarantined; absent up to 0.4.0.
+    /// Whether one of its replicas is quarantined.
     #[prost(bool, optional, tag = "11")]
     pub has_quarantined: Option<bool>,
-    /// Absent up to 0.5.0.
     #[prost(message, optional, tag = "12")]
     pub held_time: Option<HeldTime>,
 }
@@ -52,7 +51,7 @@ pub struct Report {
     /// Groups that it leads and accepts writes for.
     #[prost(uint64, repeated, tag = "1")]
     pub led: Vec<u64>,
-    /// The applied index of each group in `led`; empty from versions that do not report it.
+    /// The applied index of each group in `led`.
     #[prost(uint64, repeated, tag = "20")]
     pub applied: Vec<u64>,
     /// Lagging or unresponsive replicas of the groups that it leads, including the metadata group.
@@ -76,34 +75,30 @@ pub struct Report {
     /// The progress of the replica changes that it leads.
     #[prost(message, repeated, tag = "7")]
     pub moves: Vec<Progress>,
-    /// Its disk is slow, and other nodes should lead. Only for versions before 08e395c950e7; later ones use `HealthReport`.
-    #[prost(bool, tag = "8")]
-    pub slow: bool,
     /// The version of its binary.
     #[prost(string, tag = "9")]
     pub program: String,
-    /// The highest peer protocol version that it supports; 0 if not reported.
+    /// The highest peer protocol version that it supports.
     #[prost(uint32, tag = "10")]
     pub peer_version_max: u32,
     /// The newest format that it supports; 0 means the first.
     #[prost(uint32, tag = "11")]
     pub format_max: u32,
-    /// A one-line reason why it is not ready; empty if it is ready or does not report this.
+    /// A one-line reason why it is not ready; empty if it is ready.
     #[prost(string, tag = "12")]
     pub not_ready: String,
-    /// The applied index of its metadata replica; 0 if not reported.
+    /// The applied index of its metadata replica.
     #[prost(uint64, tag = "13")]
     pub metadata_applied: u64,
-    /// The number of partition replicas that it can hold; 0 if not reported.
+    /// The number of partition replicas that it can hold.
     #[prost(uint64, tag = "14")]
     pub replica_count_max: u64,
-    /// Absent from versions that do not report them.
     #[prost(message, optional, tag = "30")]
     pub settings: Option<wire::NodeSettings>,
-    /// The kind of each of `problems`; empty up to 0.5.0.
+    /// The kind of each of `problems`.
     #[prost(string, repeated, tag = "31")]
     pub problem_kinds: Vec<String>,
-    /// The nodes that it reaches without a relay; empty up to 0.5.0.
+    /// The nodes that it reaches without a relay.
     #[prost(uint64, repeated, tag = "32")]
     pub linked: Vec<u64>,
     /// The voters of those groups that it leads whose members are changing; two entries during joint consensus.
@@ -115,14 +110,16 @@ pub struct Report {
     /// Its disk is too full to store new records.
     #[prost(bool, tag = "35")]
     pub is_disk_low: bool,
+    /// The format to which it raises an older cluster by itself; 0 in 0.6.0.
+    #[prost(uint32, tag = "36")]
+    pub format_min: u32,
 }
 
 impl Report {
-    /// The applied index of a group that the reporting node leads; 0 (always reached) if its version does not report
-    /// it.
+    /// The applied index of a group that the reporting node leads.
     pub fn applied_in(&self, group: GroupId) -> Option<RaftIndex> {
         let at = self.led.iter().position(|led| *led == group.0)?;
-        Some(RaftIndex(self.applied.get(at).copied().unwrap_or_default()))
+        self.applied.get(at).copied().map(RaftIndex)
     }
 }
 
@@ -201,7 +198,7 @@ pub struct ReplicaStatus {
     /// Of these, the ones that it leads and whose other replicas have caught up.
     #[prost(uint64, repeated, tag = "3")]
     pub in_sync: Vec<u64>,
-    /// The bytes on disk of each group in `healthy`; empty up to 0.4.0.
+    /// The bytes on disk of each group in `healthy`.
     #[prost(uint64, repeated, tag = "4")]
     pub sizes: Vec<u64>,
 }

@@ -19,6 +19,7 @@ async fn leader(dir: &std::path::Path) -> MetadataGroup {
     let local = LocalReplica { replica: ReplicaId(node.0), may_bootstrap: true };
     let metadata = MetadataGroup::open(&host, node, &nodes, local).await.unwrap();
     metadata.submit(Command::FormCluster(wire::FormClusterCommand { nodes })).await.unwrap();
+    metadata.submit(Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST })).await.unwrap();
     metadata
 }
 

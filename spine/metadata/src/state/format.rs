@@ -3,7 +3,7 @@
 //! A binary that does not support the command raising the format stops its metadata replica at that entry, and refuses
 //! to restart on that data. So data in a newer format is never read by a binary that would silently ignore it.
 
-use arqon_proto::{AUDIT_TOPIC, CONSUMER_TOPIC, Feature, SYSTEM_TENANT, TopicClass, wire};
+use arqon_proto::{AUDIT_TOPIC, CONSUMER_TOPIC, FORMAT_MIN, Feature, SYSTEM_TENANT, TopicClass, wire};
 use arqon_spine_core::error::{Error, ErrorKind, error, invalid};
 use bytes::Bytes;
 
@@ -27,9 +27,17 @@ impl MetadataState {
         self.format.max(1)
     }
 
+    /// Whether the format allows this version to serve clients. A new or older cluster raises it by itself.
+    #[must_use]
+    pub fn may_serve(&self) -> bool {
+        self.format() >= FORMAT_MIN
+    }
+
+    /// A rejected command is in the log too, and must be rejected again whenever that log is applied.
+    ///
     /// # Errors
     /// UPGRADE_UNFINISHED while the cluster's format is an older one.
-    pub fn require_feature(&self, feature: Feature) -> Result<(), Error> {
+    pub(crate) fn require_feature(&self, feature: Feature) -> Result<(), Error> {
         if self.format() >= feature.format() {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use antidote::Mutex;
 use arqon_proto::{
-    Batch, DecodeError, Feature, Offset, RaftIndex, RecordCursor, TopicClass, decode_stamps, planted,
+    Batch, DecodeError, Offset, RaftIndex, RecordCursor, TopicClass, decode_stamps, planted,
     wire::{self, edge_command::Command},
 };
 use arqon_raft::{Applied, ProposeError, Readable};
@@ -313,11 +313,12 @@ impl Runner {
     }
 
     fn on_response(&mut self, (id, run, batch): BatchId, response: Result<Derived, Error>) {
-        // Nodes from before format 7 sort a few results into good and failed differently. During a rolling upgrade, the
-        // outputs that such a leader has written are kept and the edge continues after them.
+        // Releases that wrote edges in language 1 sorted a few results into good and failed differently. The outputs that
+        // they have stored are kept, and the edge continues after them.
         let may_differ = || {
-            self.replica.class == TopicClass::Results
-                && self.replica.machine.lock().state.format() < Feature::Outcomes.format()
+            let shared = self.replica.machine.lock();
+            let at_cursor = shared.state.edges().get(id).and_then(|edge| edge.boundaries()[0].definition.as_ref());
+            self.replica.class == TopicClass::Results && at_cursor.is_some_and(|definition| definition.language < 2)
         };
         let response = match response {
             Ok(Derived::Rejected(OutOfSequence::Differs(next))) if may_differ() => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, Feature, Offset, TopicClass, decode_stamps, wire, wire::Stamps};
+use arqon_proto::{Batch, Offset, TopicClass, decode_stamps, wire, wire::Stamps};
 use arqon_spine_core::{
     error::{Error, bad_batch, invalid},
     state::{Inherited, OutOfSequence, Predecessor, Rejection},
@@ -146,15 +146,8 @@ impl EdgeSink {
                 && stamps.sources.iter().all(|source| Some(origin(source)) == first)
                 && stamps.stamps.is_sorted_by(|one, next| one.offset < next.offset)
         };
-        let stamps = stamps.filter(is_one_edge).ok_or_else(|| {
-            invalid("stamps", "the stamps must come from one edge and one source partition, in order")
-        })?;
-        if self.replica.machine.lock().state.format() < Feature::Circuits.format() {
-            return Err(overloaded(format_args!(
-                "{} has not applied the cluster upgrade yet; retry shortly",
-                self.replica.name()
-            )));
-        }
-        Ok(stamps)
+        stamps
+            .filter(is_one_edge)
+            .ok_or_else(|| invalid("stamps", "the stamps must come from one edge and one source partition, in order"))
     }
 }

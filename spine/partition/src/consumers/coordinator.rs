@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Feature, limits, wire};
+use arqon_proto::{limits, wire};
 use arqon_raft::{Applied, ProposeError};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
@@ -207,9 +207,7 @@ impl<'a> Coordinator<'a> {
         let shared = self.replica.machine.lock();
         let all = shared.state.consumers();
         let answer = match all.get(&key) {
-            _ if shared.state.format() < Feature::TopicRestores.format() || self.is_changing(&key) => {
-                Err(overloaded("another change to the group is in progress"))
-            }
+            _ if self.is_changing(&key) => Err(overloaded("another change to the group is in progress")),
             Some(group) if group.recoveries() >= request.restored_recoveries => Ok(0),
             None if !all.has_room(self.changing.len() + 1, request.resets.len()) => Err(too_many_groups(self.replica)),
             _ => {

@@ -24,23 +24,13 @@ impl<R> Default for Inbox<R> {
 }
 
 impl<R> Inbox<R> {
-    /// Runs `coordinate` again and again, once the partition has `format`. Each run starts from an up-to-date state.
+    /// Runs `coordinate` again and again. Each run starts from an up-to-date state.
     pub(super) async fn serve<F: Future<Output = ProposeError>>(
         &self,
         replica: &Replica,
         leading: &Leading,
-        format: u32,
         coordinate: impl Fn(mpsc::Receiver<R>) -> F,
     ) {
-        let mut readable = replica.group.readable();
-        // Not a `wait_for` predicate: that would lock the state under the `readable` lock, the reverse of the usual
-        // order.
-        let has_format = || replica.machine.lock().state.format() >= format;
-        while !has_format() {
-            if readable.changed().await.is_err() {
-                return;
-            }
-        }
         // A leader has applied all entries from earlier terms.
         let mut is_state_current = true;
         loop {

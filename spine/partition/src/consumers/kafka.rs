@@ -18,7 +18,7 @@ use arqon_kafka::{
     Code,
     messages::{JoinGroupResponse, MemberAssignment, SyncGroupResponse},
 };
-use arqon_proto::{Feature, Session, wire};
+use arqon_proto::{Session, wire};
 use arqon_spine_core::state::{ConsumerGroup, GroupKey};
 use tokio::time::Instant;
 
@@ -63,7 +63,7 @@ impl KafkaGroups {
 
     pub(super) async fn run(&self, leading: &Leading) {
         let coordinate = |requests| Coordinator::new(self.replica.clone()).run(leading, requests);
-        self.inbox.serve(&self.replica, leading, Feature::Kafka.format(), coordinate).await;
+        self.inbox.serve(&self.replica, leading, coordinate).await;
     }
 
     async fn call<T: Send + 'static>(

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use arqon_proto::{
-    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, Feature,
-    JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, Offset, RETRY_OF_HEADER,
-    RecordLimit, RecordRef, Session, TopicClass, Verb, check_each_record_within, decode_stamps, job_stamp,
-    job_stamp_of, labels_in, limits, named_artifacts, parse_retry_id,
+    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, JOB_ID_HEADER,
+    JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, Offset, RETRY_OF_HEADER, RecordLimit,
+    RecordRef, Session, TopicClass, Verb, check_each_record_within, decode_stamps, job_stamp, job_stamp_of, labels_in,
+    limits, named_artifacts, parse_retry_id,
     provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
     records, retried_run, share_of,
     wire::{ArtifactHold, JobStamp, ScheduleFiring, Stamps},
@@ -42,7 +42,6 @@ enum Invalid {
     Batch(DecodeError),
     Job(BadJobHeader),
     NoKey,
-    Wide,
 }
 
 impl From<DecodeError> for Invalid {
@@ -56,11 +55,6 @@ impl From<Invalid> for Error {
         match bad {
             Invalid::Batch(cause) => bad_batch(&cause),
             Invalid::Job(cause) => invalid(cause.header, &cause),
-            Invalid::Wide => invalid(
-                "headers",
-                "a key or headers above the native limits need the upgrade to be finished on all nodes; run `arqon \
-                 cluster finish-upgrade`",
-            ),
             Invalid::NoKey => invalid("key", "the topic is compacted, so every event needs a key"),
         }
     }
@@ -83,13 +77,8 @@ pub(crate) fn check_batch(
     let session = if let Submitter::Client(session) = submitter { session } else { None };
     let mut jobs = Vec::new();
     let mut timestamps = BatchTimestamps::EMPTY;
-    // An older node could not copy such a record.
-    let refuses_wide = session.is_some() && replica.settings().format < Feature::WideRecords.format();
     let check_record = |index: u32, record: &RecordRef<'_>| {
         timestamps.add(record);
-        if refuses_wide && record.is_wide() {
-            return Err(Invalid::Wide);
-        }
         if replica.is_compacted() && !record.has_key() {
             return Err(Invalid::NoKey);
         }
@@ -102,8 +91,7 @@ pub(crate) fn check_batch(
             return Ok(());
         }
         let options = if is_jobs_topic { parse_options(record, times_ms).map_err(Invalid::Job)? } else { None };
-        let options = options.and_then(|options| without_unsupported_pin(replica, options));
-        let options = if is_jobs_topic && !is_rewritten { with_step_mark(replica, record, options) } else { options };
+        let options = if is_jobs_topic && !is_rewritten { with_step_mark(record, options) } else { options };
         if !is_rewritten && is_of_queue(replica) {
             check_artifacts(replica, record, session).map_err(Invalid::Job)?;
         }
@@ -111,8 +99,7 @@ pub(crate) fn check_batch(
         if stamp.join && !is_rewritten {
             check_join(replica, record, session).map_err(Invalid::Job)?;
             stamp.foreign_members =
-                record.headers().any(|(name, topic)| name == AFTER_HEADER && !may_publish(session, topic))
-                    && replica.require_feature(Feature::Pipelines).is_ok();
+                record.headers().any(|(name, topic)| name == AFTER_HEADER && !may_publish(session, topic));
         }
         if record.header(LARGE_PAYLOAD_HEADER).is_some() {
             check_large_payload(replica, record, is_rewritten).map_err(Invalid::Job)?;
@@ -154,8 +141,7 @@ fn record_limit(replica: &Replica, batch: &Batch, author: Author) -> RecordLimit
     let settings = replica.settings();
     // The broker quarantines the records of other topics. A batch that was stored before the limit was lowered must not
     // be reported as refused.
-    let is_exempt = settings.format >= Feature::MessageSize.format()
-        && (author == Author::Broker || replica.machine.lock().state.is_repeated(&batch.header));
+    let is_exempt = author == Author::Broker || replica.machine.lock().state.is_repeated(&batch.header);
     if is_exempt { RecordLimit::LARGEST } else { RecordLimit::stored(settings.message_size_max) }
 }
 
@@ -164,18 +150,8 @@ fn may_publish(session: Option<&Session>, topic: &str) -> bool {
     session.is_none_or(|session| session.allows(Verb::Publish, topic))
 }
 
-/// Checks the formats and limits that a batch with these stamps needs.
+/// Checks the limits that apply to a batch with these stamps.
 fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> + Clone) -> Result<(), Error> {
-    let feature = |job: &JobStamp| match job {
-        _ if job.pin != 0 => Feature::Apps,
-        _ if job.step => Feature::Pipelines,
-        _ if job.retry_of.is_some() => Feature::RetryLinks,
-        _ if !job.holds.is_empty() => Feature::ArtifactHolds,
-        _ if job.artifacts_ms > 0 => Feature::Artifacts,
-        _ => Feature::JobOptions,
-    };
-    let newest = jobs.clone().map(feature).max_by_key(|feature| feature.format());
-    replica.require_feature(newest.unwrap_or(Feature::JobOptions))?;
     check_scheduled_count(replica, jobs.clone())?;
     check_routes_and_joins(replica, jobs)
 }
@@ -183,13 +159,11 @@ fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> 
 /// Stamps the job options and artifact references of an edge's outputs.
 pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
     let times_ms = (replica.class == TopicClass::Jobs).then(|| replica.services.times_ms());
-    let has_artifacts = replica.settings().format >= Feature::Artifacts.format();
     let mut timestamps = BatchTimestamps::EMPTY;
     records(batch, |index, record| {
         timestamps.add(&record);
         let options = times_ms.map_or(Ok(None), |times_ms| parse_options(&record, times_ms)).map_err(Invalid::Job)?;
-        let options = options.and_then(|options| without_unsupported_pin(replica, options));
-        stamps.stamps[index as usize].job = if has_artifacts { with_holds(replica, &record, options) } else { options };
+        stamps.stamps[index as usize].job = with_holds(replica, &record, options);
         Ok::<_, Invalid>(())
     })?;
     batch.header.timestamps = timestamps;
@@ -213,15 +187,13 @@ pub(crate) fn needs_of(replica: &Replica, batch: &Batch) -> Result<String, Error
     Ok(needs)
 }
 
-/// The run that a job retries, if it is in this partition and the cluster can record that.
+/// The run that a job retries, if it is in this partition.
 fn retry_link(replica: &Replica, record: &RecordRef<'_>) -> Result<Option<u64>, BadJobHeader> {
-    // An older client sends only the id. That links nothing, but is a duplicate if the run has a retry.
+    // An id without the header links nothing, but is a duplicate if the run has a retry.
     let is_retried = |(_, run): &(u32, u64)| replica.machine.lock().state.jobs().retry_of(*run).is_some();
     let by_id = record.header(JOB_ID_HEADER).and_then(parse_retry_id).filter(is_retried);
     let run = retried_run(&replica.topic.name, record.headers()).or(by_id);
-    let run = run.filter(|(partition, _)| {
-        *partition == replica.partition.0 && replica.settings().format >= Feature::RetryLinks.format()
-    });
+    let run = run.filter(|(partition, _)| *partition == replica.partition.0);
     if run.is_some() && replica.machine.lock().state.jobs().retry_count() >= limits::RETRY_COUNT_MAX {
         let name = replica.name();
         let max = limits::RETRY_COUNT_MAX;
@@ -244,16 +216,8 @@ fn parse_options(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Res
     Ok((stamp != JobStamp::default()).then_some(stamp))
 }
 
-/// Before [`Feature::Apps`], no version is recorded that a job could be pinned to.
-fn without_unsupported_pin(replica: &Replica, stamp: JobStamp) -> Option<JobStamp> {
-    if stamp.pin == 0 || replica.settings().format >= Feature::Apps.format() {
-        return Some(stamp);
-    }
-    Some(JobStamp { pin: 0, ..stamp }).filter(|stamp| *stamp != JobStamp::default())
-}
-
-fn with_step_mark(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>) -> Option<JobStamp> {
-    if JobLink::awaited_by(record).is_none() || replica.settings().format < Feature::Pipelines.format() {
+fn with_step_mark(record: &RecordRef<'_>, stamp: Option<JobStamp>) -> Option<JobStamp> {
+    if JobLink::awaited_by(record).is_none() {
         return stamp;
     }
     Some(JobStamp { step: true, ..stamp.unwrap_or_default() })
@@ -272,20 +236,17 @@ fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &
     Ok(())
 }
 
-/// Checks the format and the limits of the options that came with [`Feature::Routing`].
+/// Checks the limits on sets of needs, and on waiting joins.
 fn check_routes_and_joins<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {
     let mut needs = BTreeSet::new();
     let mut has_join = false;
-    let mut has_others = false;
     for job in jobs {
         needs.extend((!job.needs.is_empty()).then_some(&*job.needs));
         has_join |= job.join;
-        has_others |= job.share != 0 || job.firing.is_some();
     }
-    if needs.is_empty() && !has_join && !has_others {
+    if needs.is_empty() && !has_join {
         return Ok(());
     }
-    replica.require_feature(Feature::Routing)?;
     let shared = replica.machine.lock();
     let routes = shared.state.jobs().lanes().routes();
     let join_count = shared.state.jobs().joins().len() as usize;
@@ -347,9 +308,6 @@ fn with_holds(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>
     let names = named_artifacts(record.headers()).unwrap_or_default();
     let Some(artifacts_ms) = names.iter().map(|name| name.time_ms.max(1)).min() else { return stamp };
     let mut stamp = JobStamp { artifacts_ms, ..stamp.unwrap_or_default() };
-    if replica.settings().format < Feature::ArtifactHolds.format() {
-        return is_of_queue(replica).then_some(stamp);
-    }
     let payload = record.header(LARGE_PAYLOAD_HEADER).and_then(|name| name.parse::<ArtifactName>().ok());
     for name in names {
         let Some(is_own) = replica.services.owns_artifacts(&replica.topic, &name.topic) else { continue };
@@ -376,13 +334,12 @@ fn check_artifact(replica: &Replica, name: &ArtifactName, session: Option<&Sessi
     let bad = |problem: String| Err(BadJobHeader { header: ARTIFACTS_HEADER, problem });
     let ArtifactName { topic, .. } = name;
     match replica.services.owns_artifacts(&replica.topic, topic) {
-        Some(true) => {}
         // A worker would read it on behalf of the submitter.
         Some(false) if session.is_some_and(|session| !Need::Read(topic).is_met_by(session)) => {
             return bad(format!("references {name} of another queue, which needs the permission read:{topic}"));
         }
-        Some(false) if replica.settings().format >= Feature::ArtifactHolds.format() => {}
-        _ => {
+        Some(_) => {}
+        None => {
             return bad(format!(
                 "references {name}, but {topic:?} is not the artifact topic of {:?}",
                 replica.topic.name

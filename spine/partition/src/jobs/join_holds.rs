@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use antidote::Mutex;
 use arqon_proto::{
-    AFTER_HEADER, AFTER_TIMEOUT_HEADER, Batch, DecodeError, Feature, TopicClass, decode_stamps, limits, records, wire,
+    AFTER_HEADER, AFTER_TIMEOUT_HEADER, Batch, DecodeError, TopicClass, decode_stamps, limits, records, wire,
 };
 use arqon_spine_core::error::{Error, ErrorKind};
 use tokio::{task::yield_now, time::sleep};
@@ -160,9 +160,6 @@ impl JoinHolds {
         let replica = &self.replica;
         let join = replica.services.oldest_join(replica.topic.clone()).await?;
         let join = join.map(|(time_ms, topic)| (time_ms, "join", topic));
-        if replica.settings().format < Feature::Pipelines.format() {
-            return Ok(join);
-        }
         let age_ms = replica.settings().retention_ms;
         let is_jobs = replica.class == TopicClass::Jobs;
         let margin_ms = limits::CLOCK_SKEW_MS_MAX.max(if is_jobs { age_ms.min(JOB_MARGIN_MS_MAX) } else { 0 });

@@ -6,15 +6,15 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, Feature, LeaseKey, LeasedJob, TopicClass,
+    Batch, LeaseKey, LeasedJob, TopicClass,
     wire::{self, JobStamp, LeaseClaims, Outcome, StampSource, Stamps},
 };
 use arqon_spine_core::error::{Error, invalid};
 use bytes::Bytes;
 use prost::Message;
 
+use crate::Replica;
 use crate::log::{Author, stamps::add_stamps};
-use crate::{Replica, error::overloaded};
 
 /// Validates the outcomes that a request states. Returns one per lease token, or none if there is nothing to store.
 pub(crate) fn outcomes_to_stamp<'a>(
@@ -45,11 +45,6 @@ pub(crate) fn outcomes_to_stamp<'a>(
         let message = format_args!("got {outcome}; a client can state only 1 (succeeded) or 2 (failed)");
         return Err(invalid("outcomes", message));
     }
-    // During a rolling upgrade old nodes would not see the outcome, so the payload decides for every reader.
-    if replica.settings().format < Feature::Outcomes.format() {
-        return Ok(&[]);
-    }
-    replica.require_feature(Feature::Outcomes)?;
     Ok(outcomes)
 }
 
@@ -89,7 +84,6 @@ pub(crate) fn stamp(
         return Err(invalid("producer_id", "results are deduplicated by job, so they must not have a producer id"));
     }
     let grants = verify(replica, tokens)?;
-    let has_format = replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format();
     let now_ms = replica.services.now_ms();
     let mut jobs = jobs.into_iter();
     let mut outcomes = outcomes.iter().copied();
@@ -104,28 +98,25 @@ pub(crate) fn stamp(
     for Grant { claims, leases } in &grants {
         // Claims of one queue share the highest floor that any of them proves, so that they share one source.
         let acked_floor = floors[&scope(claims)];
-        let operator = if has_format { claims.operator.clone() } else { String::new() };
+        let operator = claims.operator.clone();
         let source = stamps.add_source(StampSource { acked_floor, operator, ..source_of(claims) });
         let since_grant_us = now_ms.saturating_sub(claims.granted_ms) * 1_000;
         for &LeasedJob { offset, attempt, first } in leases {
-            // Only the worker knows how long a prefetched job waited. Older SDKs report nothing.
+            // Only the worker knows how long a prefetched job waited.
             let run_us = reported.next().copied().unwrap_or(since_grant_us);
-            let run_us = (has_format && claims.granted_ms > 0).then_some(run_us);
+            let run_us = (claims.granted_ms > 0).then_some(run_us);
             let job = jobs.next().flatten();
             let outcome = outcomes.next().unwrap_or_default();
             stamps.stamps.push(wire::Stamp { source, offset, attempt, job, first, outcome, run_us });
         }
     }
-    mark_handovers(replica, &mut stamps, handovers);
+    mark_handovers(&mut stamps, handovers);
     add_stamps(batch, stamps.encode_to_vec().into())?;
     Ok((count > 0).then(|| Arc::new(stamps)))
 }
 
 /// Lets the partition's state know the handovers without reading records.
-fn mark_handovers(replica: &Replica, stamps: &mut Stamps, handovers: Vec<(usize, String)>) {
-    if handovers.is_empty() || replica.require_feature(Feature::Pipelines).is_err() {
-        return;
-    }
+fn mark_handovers(stamps: &mut Stamps, handovers: Vec<(usize, String)>) {
     for (index, topic) in handovers {
         let plain = stamps.sources[stamps.stamps[index].source as usize].clone();
         stamps.stamps[index].source = stamps.add_source(StampSource { handover_to: Some(topic), ..plain });
@@ -178,14 +169,7 @@ fn check_claims(replica: &Replica, claims: &LeaseClaims) -> Result<(), Error> {
         );
         return Err(invalid("lease_tokens", message));
     }
-    replica.services.check_claims(claims)?;
-    if !claims.topic_id.is_empty() && replica.machine.lock().state.format() < Feature::TopicIds.format() {
-        return Err(overloaded(format_args!(
-            "{} has not applied the cluster upgrade yet; retry shortly",
-            replica.name()
-        )));
-    }
-    Ok(())
+    replica.services.check_claims(claims)
 }
 
 /// Identifies the queue of a lease.

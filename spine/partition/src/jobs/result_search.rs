@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::{
-    Batch, DecodeError, Feature, Outcome, RecordCursor, StampView, decode_stamps, limits, payload_error,
+    Batch, DecodeError, Outcome, RecordCursor, StampView, decode_stamps, limits, payload_error,
     wire::{self, FindResultsRequest, FoundResults, ResultLink, ResultSummary},
 };
 use arqon_spine_core::{
@@ -32,7 +32,6 @@ pub(crate) async fn find(
 ) -> Result<FoundResults, Error> {
     replica.require_leader()?;
     if request.for_steps {
-        replica.require_feature(Feature::Pipelines)?;
         // A deposed leader would report a settled job as having no result.
         replica.confirm_leader().await?;
     }

@@ -24,7 +24,7 @@ const READ_SIZE: usize = 256 << 10;
 
 /// The hash of a sweep's name. A collision only widens a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SweepName(u64);
+pub(crate) struct SweepName(u64);
 
 impl SweepName {
     fn new(name: &str) -> Self {
@@ -32,7 +32,7 @@ impl SweepName {
     }
 
     /// The name, if `filter` selects the jobs of one sweep.
-    pub fn in_filter(filter: &str) -> Option<Self> {
+    pub(crate) fn in_filter(filter: &str) -> Option<Self> {
         Some(Self::new(&serde_json::from_str::<String>(filter.strip_prefix(FILTER_PREFIX)?).ok()?))
     }
 }

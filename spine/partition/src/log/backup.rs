@@ -4,13 +4,10 @@ use std::sync::Arc;
 
 use antidote::Mutex;
 use arqon_archive::extents;
-use arqon_proto::{
-    Feature,
-    wire::{self, BackupPart, read_backup_request::Step},
-};
+use arqon_proto::wire::{self, BackupPart, read_backup_request::Step};
 use arqon_spine_core::{
     archive::not_configured,
-    error::{Error, ErrorKind, invalid},
+    error::{Error, invalid},
     state::PartitionState,
 };
 use bytes::{Bytes, BytesMut};
@@ -47,13 +44,8 @@ impl BackupSteps {
         request: &wire::ReadBackupRequest,
     ) -> Result<BackupPart, Error> {
         let leading = Leading::now(&self.replica, submissions).ok_or_else(|| self.replica.not_leader())?;
-        // A new partition raises its format just after its first election, so the router waits as it does for that.
-        self.replica.require_feature(Feature::Archive).map_err(|cause| match cause.kind {
-            ErrorKind::Overloaded => Error { kind: ErrorKind::NotLeader(None), ..cause },
-            _ => cause,
-        })?;
         if self.replica.is_compacted() && request.needed_index.is_none() {
-            return Err(invalid("needed_index", "the topic is compacted; back it up with arqon 0.4.0 or later"));
+            return Err(invalid("needed_index", "the topic is compacted; back it up with arqon 0.6.0 or later"));
         }
         match request.step.ok_or_else(|| invalid("step", "the step is missing"))? {
             Step::Checkpoint(part) => self.checkpoint_part(part).await,

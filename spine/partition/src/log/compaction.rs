@@ -19,10 +19,7 @@ mod tombstones;
 use std::{sync::Arc, time::Duration};
 
 use arqon_archive::extents;
-use arqon_proto::{
-    Feature,
-    wire::{self, LogStart, compaction_command::Command},
-};
+use arqon_proto::wire::{self, LogStart, compaction_command::Command};
 use arqon_spine_core::{
     error::{Error, ErrorKind, invalid},
     state::CompactedView,
@@ -138,7 +135,7 @@ impl Compactor {
         let mut readable = self.replica.group.readable();
         while self.replica.machine.lock().state.compacted().is_none() {
             let mark = wire::ControlRecord { compaction: Some(Default::default()), ..Default::default() };
-            if self.replica.require_feature(Feature::Compaction).is_err() || leading.propose(mark).await.is_err() {
+            if leading.propose(mark).await.is_err() {
                 timeout(CHECK_INTERVAL, readable.changed()).await.ok();
             }
         }

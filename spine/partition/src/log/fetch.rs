@@ -120,7 +120,7 @@ impl Reader {
         }
         let problem = format!(
             "topic {:?} is compacted, and this client cannot read over gaps in offsets; upgrade the client and any \
-             Shield to 0.4.0 or later",
+             Shield to 0.6.0 or later",
             self.replica.topic.name
         );
         Err(invalid("accepts_gaps", problem))

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use arqon_proto::{Batch, BatchKind, BatchTimestamps, Feature, Offset, Term, TopicClass, wire, wire::Stamps};
+use arqon_proto::{Batch, BatchKind, BatchTimestamps, Offset, Term, TopicClass, wire, wire::Stamps};
 use arqon_raft::{Applied, Proposal, ProposeError};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error},
@@ -242,9 +242,7 @@ impl Proposer {
         let logged_ms = proposed.map(|(_, time_ms)| time_ms).or(applied_ms).unwrap_or(0);
         let held_ms = self.replica.services.held_time_ms();
         let wanted_ms = if timestamp_ms.saturating_sub(held_ms) > HELD_TIME_STEP_MS { held_ms } else { 0 };
-        if wanted_ms.abs_diff(logged_ms) <= HELD_TIME_STEP_MS
-            || self.replica.settings().format < Feature::HeldTime.format()
-        {
+        if wanted_ms.abs_diff(logged_ms) <= HELD_TIME_STEP_MS {
             return Ok(());
         }
         let record = wire::ControlRecord { held_time_ms: Some(wanted_ms), ..Default::default() };
@@ -256,11 +254,8 @@ impl Proposer {
     }
 
     fn timestamps_of(&self, batch: &Batch) -> BatchTimestamps {
-        let settings = self.replica.settings();
         match batch.header.timestamps {
-            // An older replica would store the header without them.
-            _ if settings.format < Feature::Timestamps.format() => BatchTimestamps::Unknown,
-            _ if settings.is_append_time => BatchTimestamps::Appended,
+            _ if self.replica.settings().is_append_time => BatchTimestamps::Appended,
             // The broker has built or rebuilt the batch.
             BatchTimestamps::Unknown => BatchTimestamps::of(batch),
             validated => validated,
@@ -289,7 +284,7 @@ impl Proposer {
     /// Checks that a producer that partitioned by `partition_count` may write now. Events before the entry that records
     /// a new count are all partitioned by the old count, and events after it by the new one.
     fn check_partition_count(&self, partition_count: u32) -> Result<(), Error> {
-        if partition_count == 0 || self.replica.settings().format < Feature::PartitionLayouts.format() {
+        if partition_count == 0 {
             return Ok(());
         }
         let shared = self.replica.machine.lock();

@@ -14,7 +14,7 @@ use arqon_archive::{
     extents::{self, OBJECT_SIZE},
 };
 use arqon_proto::{
-    Feature, RaftIndex,
+    RaftIndex,
     planted::{self, Bug},
     wire::{self, ArchiveIndex, archive_command::Command},
 };
@@ -118,18 +118,16 @@ impl Uploader {
         let revision = self.replica.revision();
         let replica = &self.replica;
         let archive_id = self.replica.settings().archive_id;
-        let (state, format) = {
+        let state = {
             let shared = replica.machine.lock();
             let is_wanted =
                 |state: &arqon_spine_core::state::Archived| wanted.is_some_and(|index| !state.has_uploaded(index));
-            let state =
-                shared.state.archived().map(|state| (state.index.clone(), state.pending_size, is_wanted(state)));
-            (state, shared.state.format())
+            shared.state.archived().map(|state| (state.index.clone(), state.pending_size, is_wanted(state)))
         };
         let mut log_start = replica.machine.log_start();
         let first_retained = extents::first_index(*log_start.borrow());
         let command = match state {
-            None if archive_id == 0 || format < Feature::Archive.format() => return Ok(false),
+            None if archive_id == 0 => return Ok(false),
             None => Command::Begin(wire::ArchiveBegin {
                 archive_id,
                 size: replica.group.log().size_from(replica.log_start()),

@@ -23,7 +23,7 @@ use crate::{JobsPartition, StepSource};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const CONCURRENT_COUNT: usize = 32;
 
-/// Follows the pipelines of one tenant. It needs [`arqon_proto::Feature::Pipelines`].
+/// Follows the pipelines of one tenant.
 pub struct Follower<'a> {
     source: &'a dyn StepSource,
     tenant: &'a str,

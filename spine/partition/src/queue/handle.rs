@@ -4,7 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::limits::SETTLE_COUNT_MAX;
 use arqon_proto::{
-    Feature, TopicClass, WorkRequestId, check_tenant, key_hash, limits,
+    TopicClass, WorkRequestId, check_tenant, key_hash, limits,
     wire::{self, JobDescription, JobState, JobWait, WaitReason, WorkReplays},
 };
 use arqon_spine_core::{
@@ -104,9 +104,6 @@ impl QueueHandle {
         if poll_kind != PollKind::Lease {
             self.require_shared()?;
         }
-        if self.replica.topic.exclusive {
-            self.replica.require_feature(Feature::Rigs)?;
-        }
         check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
         check_tenant("worker", &request.worker).map_err(|cause| invalid("worker", cause))?;
         let name = WorkRequestId(request.request);
@@ -120,8 +117,7 @@ impl QueueHandle {
         let replays = WorkReplays::try_from(request.replays).map_err(|_| invalid("replays", "unknown replay mode"))?;
         let kind = operator.as_ref().map(|operator| (operator.operator_type.clone(), operator.version.clone()));
         let is_approved = operator.as_ref().is_none_or(|operator| operator.is_approved);
-        let is_stored = || self.replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format();
-        let named = kind.as_ref().filter(|(kind, _)| !kind.is_empty() && is_stored());
+        let named = kind.as_ref().filter(|(kind, _)| !kind.is_empty());
         let named = named.map(|(kind, version)| format!("{kind}@{version}").into()).unwrap_or_default();
         let Operator { id: operator_id, version: operator_version, app, .. } = operator.unwrap_or_default();
         let owner = Arc::new(LeaseOwner {
@@ -294,13 +290,12 @@ impl QueueHandle {
     /// See [`wire::SilenceRig`] and [`RigRequest::Silence`].
     ///
     /// # Errors
-    /// UPGRADE_UNFINISHED, `refusal`, or as [`Self::report_pulse`].
+    /// `refusal`, or as [`Self::report_pulse`].
     pub(crate) async fn silence(
         &self,
         request: wire::SilenceRig,
         refusal: Option<Error>,
     ) -> Result<wire::RigState, Error> {
-        self.replica.require_feature(Feature::OpenPulses)?;
         check_tenant("worker", &request.worker)?;
         if request.claim == 0 {
             return Err(invalid("claim", "a claim needs an id"));
@@ -311,9 +306,8 @@ impl QueueHandle {
     /// Closes the open pulses up to the id `through`.
     ///
     /// # Errors
-    /// UPGRADE_UNFINISHED, or as [`Self::report_pulse`].
+    /// As [`Self::report_pulse`].
     pub(crate) async fn acknowledge_pulses(&self, through: u64) -> Result<wire::RigState, Error> {
-        self.replica.require_feature(Feature::OpenPulses)?;
         self.call_rig(RigRequest::Acknowledge(through)).await
     }
 
@@ -353,8 +347,7 @@ impl QueueHandle {
                 format_args!("{name} is not an exclusive queue; create one with `arqon topic create --exclusive`");
             return Err(invalid("topic", message));
         }
-        self.require_queue()?;
-        self.replica.require_feature(Feature::Rigs)
+        self.require_queue()
     }
 
     /// Returns the status of the job published at an offset.
@@ -446,10 +439,9 @@ impl QueueHandle {
     /// Stores the progress or log output of a running job. See [`wire::ReportJob`].
     ///
     /// # Errors
-    /// LEASE_LOST; UPGRADE_UNFINISHED; otherwise as [`Self::ack`].
+    /// LEASE_LOST; otherwise as [`Self::ack`].
     pub(crate) async fn report(&self, request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
         self.require_queue()?;
-        self.replica.require_feature(Feature::JobReports)?;
         let size = request.log.len();
         let size_max = limits::JOB_LOG_PART_SIZE_MAX;
         if size > size_max {
@@ -529,7 +521,6 @@ impl QueueHandle {
     /// exist yet; OVERLOADED; UNKNOWN_OUTCOME.
     pub(crate) async fn end_job(&self, first: u64, end: wire::JobEnd) -> Result<bool, Error> {
         self.require_queue()?;
-        self.replica.require_feature(Feature::QueueControl)?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Cancel(Cancel { first, end, reply }))?;
         self.outcome(response).await
@@ -555,7 +546,6 @@ impl QueueHandle {
     /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OVERLOADED; UNKNOWN_OUTCOME.
     pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
         self.require_queue()?;
-        self.replica.require_feature(Feature::QueueControl)?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Pause(Pause { pause: pause.clone(), reply }))?;
         self.outcome(response).await

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{Replica, replay::Replay};
 
-pub(crate) use self::open_pulses::{await_lost_pulse, is_lost_pulse_due, with_lost_pulse};
+pub(crate) use self::open_pulses::{await_lost_pulse, is_lost_pulse_due, unrecorded_pulse, with_lost_pulse};
 
 /// How long a group gets no jobs after a pulse exceeded the budget, unless the budget changes. Otherwise the job would
 /// be leased and returned in a tight loop.
@@ -312,8 +312,7 @@ impl<'a> RigKeeper<'a> {
     /// Gives the rig to the lease that this entry grants.
     pub(crate) fn acquire(&mut self, served: &Assignment, entry: &mut Entry, now: Instant) {
         let [lease] = &served.granted.leases[..] else { panic!("an exclusive queue grants one job at a time") };
-        let keeps_pulses = open_pulses::are_kept(&self.replica.machine.lock().state);
-        let operator = served.waiting.operator.as_ref().filter(|_| keeps_pulses);
+        let operator = served.waiting.operator.as_ref();
         let holder = RigHolder {
             group: served.group.clone(),
             queue_id: served.granted.queue_id,

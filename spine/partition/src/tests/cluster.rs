@@ -445,14 +445,7 @@ impl Cluster {
     }
 
     pub async fn leader(&self, topic: &str) -> Partition {
-        let leader = self.shared.leader(topic).await;
-        // Until a new leader has recorded the cluster format, it asks clients to retry.
-        let replica = leader.replica();
-        let mut readable = leader.group().readable();
-        let format = replica.settings().format;
-        let recorded = readable.wait_for(|_| replica.machine.lock().state.format() >= format);
-        tokio::time::timeout(TIMEOUT, recorded).await.expect("the format in time").unwrap();
-        leader
+        self.shared.leader(topic).await
     }
 
     pub fn replicas(&self, topic: &str) -> Vec<Partition> {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use arqon_proto::{
-    Feature, TTL_HEADER, decode_stamps,
+    TTL_HEADER, decode_stamps,
     wire::{self, ErrorCode, Outcome},
 };
 use arqon_spine_core::error::Error;
@@ -64,17 +64,6 @@ async fn a_client_can_state_only_succeeded_or_failed() {
     let request = wire::Produce { outcomes: vec![1], ..produce_to(EVENTS) };
     let failure = cluster.leader(EVENTS).await.produce(request, batch_of(["event".to_owned()], None)).await;
     assert_eq!(failure.unwrap_err().to_wire().field, "outcomes");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outcomes_are_not_stored_before_the_upgrade_is_finished() {
-    let cluster = Cluster::start(1).await;
-    cluster
-        .leader(RESULTS)
-        .await
-        .configure(&PartitionSpec { format: Feature::Outcomes.format() - 1, ..facts(topic(RESULTS)) });
-    answer(&cluster, "result", &[2]).await.unwrap();
-    assert_eq!(stamped(&cluster).await, [(0, Outcome::Unspecified)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

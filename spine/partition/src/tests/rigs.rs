@@ -9,22 +9,39 @@ use super::{
 };
 use crate::PartitionSpec;
 
-fn older(topic: wire::TopicConfig) -> PartitionSpec {
-    PartitionSpec {
-        format: Feature::Rigs.format(),
-        ..facts(wire::TopicConfig { exclusive: topic.name == JOBS, ..topic })
-    }
+fn exclusive(topic: wire::TopicConfig) -> PartitionSpec {
+    facts(wire::TopicConfig { exclusive: topic.name == JOBS, ..topic })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_queue_from_an_older_backup_has_an_open_pulse_at_the_first_read() {
-    let cluster = Cluster::start_with(1, older).await;
+async fn a_log_without_open_pulses_takes_no_job_until_its_raise_has_opened_one() {
+    const OLD_FORMAT: u32 = Feature::OpenPulses.format() - 1;
+    let mut cluster = Cluster::start_with(1, |topic| PartitionSpec { format: OLD_FORMAT, ..exclusive(topic) }).await;
+    let [jobs] = &cluster.replicas(JOBS)[..] else { panic!("the cluster has one node") };
+    let mut readable = jobs.group().readable();
+    while jobs.replica().machine.lock().state.format() < OLD_FORMAT {
+        timeout(TIMEOUT, readable.changed()).await.expect("the old format in time").unwrap();
+    }
+    assert!(jobs.group().status().is_leader && !jobs.group().is_ready());
+    assert!(jobs.submit(None, produce_to(JOBS), batch_of(["job".to_owned()], None)).is_err());
+    assert!(jobs.change_budget(None).await.is_err());
+
+    jobs.configure(&exclusive(topic(JOBS)));
+    let open = cluster.leader(JOBS).await.change_budget(None).await.unwrap().open;
+    assert!(matches!(&open[..], [pulse] if pulse.reason.contains("upgraded")), "{open:?}");
+
+    cluster.restart().await;
+    cluster.replicas(JOBS)[0].configure(&exclusive(topic(JOBS)));
+    assert_eq!(cluster.leader(JOBS).await.change_budget(None).await.unwrap().open, open);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_restored_queue_has_an_open_pulse_at_the_first_read() {
+    let cluster = Cluster::start_with(1, exclusive).await;
     let jobs = cluster.leader(JOBS).await;
-    let has_rig = || jobs.replica().machine.lock().state.format() == Feature::Rigs.format();
-    timeout(TIMEOUT, jobs.group().readable().wait_for(|_| has_rig())).await.expect("in time").unwrap();
     assert_eq!(jobs.change_budget(None).await.unwrap().open, []);
 
-    jobs.configure(&PartitionSpec { format: Feature::OpenPulses.format(), recoveries: 1, ..older(topic(JOBS)) });
+    jobs.configure(&PartitionSpec { recoveries: 1, ..exclusive(topic(JOBS)) });
     assert_eq!(jobs.status().rig.unwrap().open.len(), 1);
     assert_eq!(jobs.change_budget(None).await.unwrap().open.len(), 1);
     assert_eq!(jobs.status().rig.unwrap().open.len(), 1);
@@ -32,16 +49,15 @@ async fn an_idle_queue_from_an_older_backup_has_an_open_pulse_at_the_first_read(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_a_retry_would_repeat_is_counted_or_refused() {
-    let cluster = Cluster::start_with(1, older).await;
+    let cluster = Cluster::start_with(1, exclusive).await;
     let jobs = cluster.leader(JOBS).await;
-    // This waits until the log has the format for job ids.
     put(&jobs, [job("job", "", &[(JOB_ID_HEADER, "first")])]).await;
     let produce = async |batch| jobs.submit(None, produce_to(JOBS), batch)?.outcome().await;
     let plain = |producer| batch_of(["job".to_owned()], producer);
     produce(plain(None)).await.unwrap();
 
     let queue = wire::QueueSettings { require_idempotence: true, ..Default::default() };
-    jobs.configure(&PartitionSpec { queue, ..older(topic(JOBS)) });
+    jobs.configure(&PartitionSpec { queue, ..exclusive(topic(JOBS)) });
     assert!(produce(plain(None)).await.unwrap_err().message.contains("enable.idempotence=true"));
     produce(plain(Some((1, 0)))).await.unwrap();
     produce(batch([job("job", "", &[(JOB_ID_HEADER, "second")])])).await.unwrap();

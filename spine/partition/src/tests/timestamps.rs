@@ -2,25 +2,30 @@
 
 use std::cmp::Reverse;
 
-use arqon_proto::{BatchBuilder, BatchTimestamps, Compression, Offset, Record, wire};
+use arqon_proto::{Batch, BatchBuilder, BatchTimestamps, Compression, Offset, Record, wire};
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
-    cluster::{Cluster, TABLE, drain, facts, produce_to, topic},
+    cluster::{Cluster, TABLE, produce_to},
     compaction::{compact, trim_to_cut},
 };
-use crate::{Partition, PartitionSpec, SearchPermits, TimeTarget, TrimBefore};
+use crate::{Partition, SearchPermits, TimeTarget, TrimBefore};
 
-/// Writes a batch of keys with timestamps, 60 kB each. Returns their offsets and the timestamps that Kafka clients see.
-async fn put(table: &Partition, records: &[(u8, Option<i64>)]) -> Vec<(u64, i64)> {
+/// A batch of keys with timestamps, 60 kB each.
+fn batch_of(records: &[(u8, Option<i64>)]) -> Batch {
     let mut builder = BatchBuilder::new();
     for &(key, create_time_ms) in records {
         let extension = wire::RecordExtension { create_time_ms, ..Default::default() }.encode_to_vec().into();
         let payload = vec![b'x'; 60_000].into();
         builder.push(&Record { key: vec![key].into(), payload, extension, ..Default::default() }).unwrap();
     }
-    let mut batch = builder.build(Compression::None, None);
+    builder.build(Compression::None, None)
+}
+
+/// Writes a batch. Returns the offsets of its records, and the timestamps that Kafka clients see.
+async fn put(table: &Partition, records: &[(u8, Option<i64>)]) -> Vec<(u64, i64)> {
+    let mut batch = batch_of(records);
     // The leader must not believe a client.
     batch.header.timestamps = BatchTimestamps::EMPTY;
     let produced = table.produce(produce_to(TABLE), batch).await.unwrap();
@@ -78,16 +83,18 @@ async fn answers_are_exact_through_compaction_trims_and_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_records_from_before_the_upgrade_are_scanned() {
-    let mut cluster = Cluster::start_with(1, |topic| PartitionSpec { format: 17, ..facts(topic) }).await;
+async fn only_records_stored_without_timestamps_are_scanned() {
+    let mut cluster = Cluster::start(1).await;
     let table = cluster.leader(TABLE).await;
-    let mut model = put(&table, &[(200, Some(5)), (201, Some(3))]).await;
+    // As a leader before format 18 stored it.
+    let mut stored = batch_of(&[(200, Some(5)), (201, Some(3))]);
+    stored.header.timestamps = BatchTimestamps::Unknown;
+    table.group().propose(table.require_leader().unwrap(), stored).await.unwrap().await.unwrap();
+    drop(table);
+    cluster.restart().await;
+    let table = cluster.leader(TABLE).await;
+    let mut model = vec![(0, 5), (1, 3)];
     check(&table, &model).await;
-    assert_eq!(drain(&table).await[0].header.encode()[104..124], [0; 20]);
-    assert!(
-        wire::PartitionState::decode(table.replica().machine.lock().state.checkpoint()).unwrap().time_index.is_empty()
-    );
-    table.configure(&facts(topic(TABLE)));
     for key in 0..60 {
         model.extend(put(&table, &[(key, Some(key.into()))]).await);
     }

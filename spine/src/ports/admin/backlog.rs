@@ -78,10 +78,6 @@ async fn measure(statuses: &PartitionStatuses, query: &str) -> Result<GroupBackl
         );
         return Err(error(ErrorKind::Overloaded, message));
     }
-    if leaders.iter().any(|leader| leader.backlogs.is_empty()) {
-        let message = format_args!("a leader of {name:?} runs a version that reports no backlog; upgrade all nodes");
-        return Err(error(ErrorKind::UpgradeUnfinished, message));
-    }
     Ok(group.map_or_else(|| largest(&leaders), |group| total(&leaders, &group)))
 }
 

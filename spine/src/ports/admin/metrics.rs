@@ -325,12 +325,10 @@ impl MetricWriter<'_> {
                 ConstGauge::new(read(status) as i64).encode(encoder.encode_family(labels)?)?;
             }
         }
-        type ReadQueue = fn(&wire::PartitionStatus, &wire::QueueStatus) -> u64;
-        let lag_help = "Superseded by arqon_queue_ready_jobs: committed jobs from the first unsettled one onwards";
-        let queue_gauges: [(&str, &str, ReadQueue); 3] = [
-            ("queue_lag", lag_help, |status, queue| status.committed.saturating_sub(queue.floor)),
-            ("queue_leased", "Jobs currently leased", |_, queue| queue.leased),
-            ("queue_pending", "Jobs waiting for a retry", |_, queue| queue.pending),
+        type ReadQueue = fn(&wire::QueueStatus) -> u64;
+        let queue_gauges: [(&str, &str, ReadQueue); 2] = [
+            ("queue_leased", "Jobs currently leased", |queue| queue.leased),
+            ("queue_pending", "Jobs waiting for a retry", |queue| queue.pending),
         ];
         for (name, help, read) in queue_gauges {
             let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -338,7 +336,7 @@ impl MetricWriter<'_> {
                 for queue in &status.queues {
                     let [tenant, topic, partition] = labels.clone();
                     let labels = [tenant, topic, partition, ("group", queue.group.clone())];
-                    ConstGauge::new(read(status, queue) as i64).encode(encoder.encode_family(&labels)?)?;
+                    ConstGauge::new(read(queue) as i64).encode(encoder.encode_family(&labels)?)?;
                 }
             }
         }

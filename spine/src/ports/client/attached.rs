@@ -100,8 +100,6 @@ pub(super) struct Connection {
     pub(super) responses: mpsc::Sender<Outgoing>,
     pub(super) version: u32,
     pub(super) shield: IpAddr,
-    /// As in the Shield's Hello. It is the Shield that routes the requests of its clients.
-    pub(super) refreshes_topics: bool,
 }
 
 impl Attached {
@@ -167,7 +165,7 @@ fn run_session(
     frames: mpsc::Receiver<Box<Received>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let Connection { port, budget, responses, version, shield, refreshes_topics } = connection;
+        let Connection { port, budget, responses, version, shield } = connection;
         let client = attach.client;
         let session = match port.identity.authenticate(&attach.token).await {
             Ok(session) => session,
@@ -194,7 +192,6 @@ fn run_session(
             credit_bytes: attach.credit_bytes,
             client_id: attach.client_id,
             sees_added_partitions: attach.sees_added_partitions,
-            refreshes_topics,
             ..Default::default()
         };
         let requests = Requests::new(port.clone(), budget, (session, quota), &hello, responses, client);

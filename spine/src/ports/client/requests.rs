@@ -1,6 +1,5 @@
 //! The requests of one session: limits, flow control and responses.
 
-mod older;
 mod workers;
 
 use std::{
@@ -9,8 +8,8 @@ use std::{
 };
 
 use arqon_proto::{Batch, NodeId, Session, Watches, limits, wire};
-use arqon_spine_api::{Credentials, OlderReader, WorkerConnection};
-use arqon_spine_cluster::{audit::Origin, routing::older_clients::ClientCache};
+use arqon_spine_api::{Credentials, WorkerConnection};
+use arqon_spine_cluster::audit::Origin;
 use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
     panics::{catch_panic, catch_panic_sync},
@@ -90,10 +89,8 @@ struct Shared {
     origin: OnceLock<Origin>,
     /// Client id on a Shield's connection; 0 for a direct connection.
     client: u64,
-    /// Set if the client does not see the added partitions of queues.
-    older_reader: Option<OlderReader>,
-    /// Set if the client does not refresh its cached topics.
-    older_cache: Option<ClientCache>,
+    /// As in the Hello.
+    sees_added_partitions: bool,
 }
 
 impl Drop for Requests {
@@ -101,7 +98,6 @@ impl Drop for Requests {
         self.shared.ended.send_replace(true);
         self.shared.watches.interrupt();
         self.shared.tenant_quota.disconnect();
-        self.shared.older_cache.iter().for_each(ClientCache::close);
         if !*self.shared.port.stopping.borrow() {
             self.shared.connection.close();
         }
@@ -140,8 +136,6 @@ impl Requests {
     ) -> Self {
         let window = usize::try_from(hello.credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
         let credit = (window > 0).then(|| Credit { available: Arc::new(Semaphore::new(window)), window });
-        let older_reader = (!hello.sees_added_partitions).then(|| OlderReader::new(&hello.client));
-        let older_cache = (!hello.refreshes_topics).then(|| ClientCache::open(port.router.clone(), hello));
         let shared = Shared {
             port,
             credentials: Credentials::new(session),
@@ -155,8 +149,7 @@ impl Requests {
             watches: Watches::default(),
             origin: OnceLock::new(),
             client,
-            older_reader,
-            older_cache,
+            sees_added_partitions: hello.sees_added_partitions,
         };
         Self { shared: Arc::new(shared) }
     }
@@ -209,8 +202,7 @@ impl Requests {
             }
             _ => {}
         }
-        let checked = check_metadata(&shared.port.router, &shared.credentials, &request);
-        if let Err(error) = checked.and_then(|()| shared.check_older_cache(&request)) {
+        if let Err(error) = check_metadata(&shared.port.router, &shared.credentials, &request) {
             return self.send(request_id, Body::Error(error.into())).await;
         }
         let outstanding = match shared.acquire_permits(matches!(
@@ -352,11 +344,9 @@ impl Shared {
 
     // Thousands of fetches may long-poll at the end of a log, so keep that future small by boxing
     // all other handlers.
-    async fn handle(self: &Arc<Self>, mut request: Body) -> Response {
-        if self.older_reader.is_some()
-            && let Some(body) = Box::pin(self.check_older_request(&mut request)).await?
-        {
-            return Ok(Reply::plain(body));
+    async fn handle(self: &Arc<Self>, request: Body) -> Response {
+        if !self.sees_added_partitions {
+            Box::pin(self.port.api.topics.check_partial_reader(&self.credentials.session(), &request)).await?;
         }
         let metadata = &self.port.router.metadata;
         // The metadata can become outdated during a long poll. Jobs in a dropped reply return to their queue.
@@ -488,7 +478,6 @@ impl Shared {
             self.port.metrics.count_error(error.code());
             Reply::plain(Body::Error(error))
         });
-        self.record_older_response(&body);
         let size = size_of(&batches);
         let frame = wire::Frame { request_id: ticket.request_id, body: Some(body) };
         let head = match frame.to_wire(self.client, size) {

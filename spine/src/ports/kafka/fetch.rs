@@ -218,8 +218,7 @@ impl Client {
     /// Refuses to read a queue that has jobs in partitions which Kafka clients do not see.
     async fn check_sees_all_jobs(&self, topic: &str) -> Result<(), Code> {
         let session = self.session();
-        let Some(queue) = self.api.topics.grown_queue(&session, topic) else { return Ok(()) };
-        let Err(cause) = Box::pin(self.api.topics.check_no_hidden_jobs(&session, &queue)).await else { return Ok(()) };
+        let Err(cause) = self.api.topics.check_no_hidden_jobs(&session, topic).await else { return Ok(()) };
         // The response has no field for the reason.
         if cause.kind != ErrorKind::Overloaded && !self.has_logged_hidden_jobs.swap(true, Relaxed) {
             tracing::warn!(

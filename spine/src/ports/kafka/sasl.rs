@@ -6,7 +6,7 @@ use arqon_kafka::{
     Code, Mechanism, Refusal, Request, RequestHeader,
     messages::{SaslAuthenticateResponse, SaslHandshakeResponse},
 };
-use arqon_proto::{Feature, Session, TOKEN_SIZE_MAX};
+use arqon_proto::{Session, TOKEN_SIZE_MAX};
 use bytes::Bytes;
 
 use super::{
@@ -73,7 +73,6 @@ impl Authentication<'_> {
                 token.ok_or("there is no token; use SASL PLAIN with the token as the password, or OAUTHBEARER")?;
             let session = clients.identity.authenticate(token).await.map_err(|cause| cause.to_string())?;
             self.previous.map_or(Ok(()), |previous| previous.check_next(&session)).map_err(|cause| cause.message)?;
-            clients.router.metadata.published().state.require_feature(Feature::Kafka).map_err(|cause| cause.message)?;
             Ok(session)
         };
         verified.await.map_err(|reason: String| {

@@ -2,8 +2,7 @@
 
 use arqon_kafka::{Code, Refusal, messages::DescribedSetting};
 use arqon_proto::{
-    Feature,
-    kafka::{Change, DEFINITIONS, Definition, MAX_LAG, MIN_LAG, Settings, Values},
+    kafka::{Change, DEFINITIONS, Definition, Settings, Values},
     limits::{self, RETENTION_MS_DEFAULT},
     wire::TopicConfig,
 };
@@ -26,20 +25,6 @@ const OF_GROUPS: [(&str, &str); 2] =
     [("share.auto.offset.reset", "earliest"), ("share.record.lock.duration.ms", "30000")];
 const _: () = assert!(limits::LEASE_MS_DEFAULT == 30_000);
 
-/// Settings without effect, for which 0.4.0 accepted any value.
-const FILE_TUNING: [&str; 10] = [
-    "segment.bytes",
-    "segment.ms",
-    "segment.jitter.ms",
-    "segment.index.bytes",
-    "flush.ms",
-    "flush.messages",
-    "index.interval.bytes",
-    "file.delete.delay.ms",
-    "preallocate",
-    "min.cleanable.dirty.ratio",
-];
-
 /// The name of a setting, and what a request does to it.
 pub(super) type NamedChange<'a> = (&'a str, Change<'a>);
 
@@ -52,59 +37,11 @@ pub(super) fn check_group_setting(name: &str, change: Change<'_>) -> Result<(), 
     Err(Code::InvalidConfig.because(format_args!("{name:.100}: {problem}")))
 }
 
-/// Applies the changes of one request, in a cluster of this `format`.
-pub(super) fn apply(config: &mut TopicConfig, changes: &[NamedChange<'_>], format: u32) -> Result<(), Refusal> {
+/// Applies the changes of one request.
+pub(super) fn apply(config: &mut TopicConfig, changes: &[NamedChange<'_>]) -> Result<(), Refusal> {
     let mut settings = Settings::of(config);
-    let changed = changes.iter().try_for_each(|(name, change)| change_leniently(&mut settings, name, *change));
-    changed.and_then(|()| settings.write(config)).map_err(|problem| Code::InvalidConfig.because(problem))?;
-    if format >= Feature::KafkaSettings.format() {
-        return Ok(());
-    }
-    // Only the native fields can be stored yet.
-    config.kafka_settings.clear();
-    if config.message_size_max == limits::KAFKA_MESSAGE_SIZE_DEFAULT {
-        config.message_size_max = 0;
-    }
-    let kept = Settings::of(config);
-    for definition in DEFINITIONS {
-        let name = definition.name;
-        let Some(value) = settings.get(name) else { continue };
-        let is_kept = kept.get(name).or(definition.default_for(config).as_deref()) == Some(value);
-        if !is_kept && !may_be_dropped(name, value) {
-            return Err(Code::InvalidConfig.because(format_args!(
-                "{name}: \"{value:.100}\" cannot be stored during an upgrade; run `arqon cluster finish-upgrade`"
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Also accepts the invalid values that 0.4.0 did. They are not stored as given, because Kafka would refuse a mirrored topic.
-fn change_leniently(settings: &mut Settings, name: &str, change: Change<'_>) -> Result<(), String> {
-    let Err(problem) = settings.change(name, change) else { return Ok(()) };
-    let Change::Set(Some(value)) = change else { return Err(problem) };
-    let is_above_long = value.trim().parse::<u64>().is_ok_and(|number| number > i64::MAX as u64);
-    let valid = match name {
-        "message.timestamp.type" if value.trim().eq_ignore_ascii_case("CreateTime") => "CreateTime",
-        MIN_LAG | MAX_LAG | "delete.retention.ms" if is_above_long => "9223372036854775807",
-        _ if FILE_TUNING.contains(&name) => {
-            tracing::warn!(?problem, "ignoring an invalid value of a Kafka topic setting that has no effect");
-            return Ok(());
-        }
-        _ => return Err(problem),
-    };
-    settings.change(name, Change::Set(Some(valid)))
-}
-
-/// Whether 0.4.0 accepted the setting although it might not read back, or it only lifts a limit that does not exist yet.
-fn may_be_dropped(name: &str, value: &str) -> bool {
-    match name {
-        "cleanup.policy" => !value.is_empty(),
-        "max.compaction.lag.ms" | "delete.retention.ms" => true,
-        _ if FILE_TUNING.contains(&name) => true,
-        _ if name.starts_with("message.timestamp.") => value.parse() == Ok(i64::MAX),
-        _ => ["retention.", "local.retention.", "min.", "arqonbus."].iter().any(|prefix| name.starts_with(prefix)),
-    }
+    let changed = changes.iter().try_for_each(|(name, change)| settings.change(name, *change));
+    changed.and_then(|()| settings.write(config)).map_err(|problem| Code::InvalidConfig.because(problem))
 }
 
 fn value_type(values: Values) -> i8 {
@@ -162,46 +99,4 @@ pub(super) fn of_broker(config: &Kafka, replication: u32) -> Vec<DescribedSettin
         read_only(("log.retention.ms", RETENTION_MS_DEFAULT)),
         read_only(("socket.request.max.bytes", limits::KAFKA_REQUEST_SIZE_MAX)),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_unfinished_upgrade_accepts_only_settings_that_need_not_be_stored() {
-        let before = TopicConfig { retention_ms: 1, ..Default::default() };
-        let set = |name: &str, value: &str| {
-            let mut config = before.clone();
-            apply(&mut config, &[(name, Change::Set(Some(value)))], 17).map(|()| config)
-        };
-        for (name, value) in
-            [("flush.ms", "1"), ("max.message.bytes", "1048588"), ("message.timestamp.type", "CreateTime")]
-        {
-            assert_eq!(set(name, value).unwrap(), before);
-        }
-        for (name, value) in [("cleanup.policy", ""), ("compression.type", "gzip"), ("remote.storage.enable", "true")] {
-            assert!(set(name, value).is_err(), "{name}");
-        }
-        assert!(set("message.timestamp.type", "LogAppendTime").is_err());
-        assert!(set("message.timestamp.after.max.ms", "1").is_err());
-    }
-
-    #[test]
-    fn values_that_0_4_0_accepted_are_accepted_during_and_after_an_upgrade() {
-        let cases: [&[(&str, &str)]; 5] = [
-            &FILE_TUNING.map(|name| (name, "-1")),
-            &[("message.timestamp.type", "createtime")],
-            &[(MIN_LAG, "9000"), (MAX_LAG, "2000")],
-            &[("cleanup.policy", "compact"), (MIN_LAG, "500"), (MAX_LAG, "100")],
-            &[("cleanup.policy", "compact"), (MAX_LAG, "18446744073709551615")],
-        ];
-        for case in cases {
-            let changes: Vec<_> = case.iter().map(|&(name, value)| (name, Change::Set(Some(value)))).collect();
-            for format in [17, 18] {
-                let mut config = TopicConfig { retention_ms: 1, ..Default::default() };
-                assert!(apply(&mut config, &changes, format).is_ok(), "{case:?} in format {format}");
-            }
-        }
-    }
 }

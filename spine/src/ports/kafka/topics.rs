@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_kafka::{Code, Refusal, RequestHeader, messages::*};
 use arqon_proto::{
-    Feature, Need, TopicClass, Verb, check_topic,
+    Need, TopicClass, Verb, check_topic,
     kafka::{Change, CleanupPolicy, DEFINITIONS, Settings},
     limits,
     wire::{self, metadata_command::Command, trim_topic_request::Before},
@@ -111,7 +111,7 @@ impl Client {
             ..Default::default()
         };
         let changes: Vec<_> = new.settings.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref()))).collect();
-        settings::apply(&mut config, &changes, self.router.metadata.published().state.format())?;
+        settings::apply(&mut config, &changes)?;
         let config = Some(config);
         if validate_only {
             let command = Command::CreateTopic(wire::CreateTopicCommand { config, ..Default::default() });
@@ -130,10 +130,7 @@ impl Client {
         let session = self.session();
         let published = self.router.metadata.published();
         let state = &published.state;
-        if request.validate_only
-            || !self.port.config.auto_create_topics
-            || state.format() < Feature::KafkaSettings.format()
-        {
+        if request.validate_only || !self.port.config.auto_create_topics {
             return Vec::new();
         }
         let reserved = BTreeSet::from_iter(state.reserved_topics(&session.tenant));
@@ -388,7 +385,7 @@ impl Client {
             let topic = self.topic(name)?;
             authorize(&self.session(), &Need::Topic(Verb::Admin, name))?;
             let mut new = (*topic.config).clone();
-            settings::apply(&mut new, changes, self.router.metadata.published().state.format())?;
+            settings::apply(&mut new, changes)?;
             if new == *topic.config && is_current {
                 return Ok(());
             }

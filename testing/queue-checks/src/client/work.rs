@@ -129,8 +129,8 @@ impl Worker {
         self.shared.note(self.client, self.partition, fact);
     }
 
-    /// Whether it sends only the requests of 0.4.0.
-    fn is_old(&self) -> bool {
+    /// Whether it does without `Complete` and `WatchWork`, as a minimal client may.
+    fn is_minimal(&self) -> bool {
         self.client.is_multiple_of(2)
     }
 
@@ -143,7 +143,7 @@ impl Worker {
             (Body::Leased(leased), bytes) => (leased, bytes),
             _ => (wire::Leased::default(), Bytes::new()),
         };
-        if leased.can_watch && !self.is_old() {
+        if leased.can_watch && !self.is_minimal() {
             timeout(WATCH_TIME, self.connection.watch_work(work, u32::MAX)).await.ok();
         }
         Ok(self.taken(leased, bytes))
@@ -208,7 +208,7 @@ impl Worker {
         }
         let Some((produce, batch)) = self.result(taken, job) else { return };
         let settles = behaviour != Behaviour::CrashAfterResult;
-        if settles && taken.can_complete && !self.is_old() && self.complete(taken, job, &produce, &batch).await {
+        if settles && taken.can_complete && !self.is_minimal() && self.complete(taken, job, &produce, &batch).await {
             return;
         }
         let answer = self.connection.request(Body::Produce(produce), vec![batch]).await;

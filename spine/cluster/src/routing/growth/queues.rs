@@ -11,7 +11,7 @@ use arqon_spine_metadata::Topic;
 use tokio::time::{Instant, sleep};
 
 use super::{CATCH_UP_TIMEOUT, POLL_INTERVAL, has_logged, inbound_edges, settled_end};
-use crate::routing::{older_clients::check_older_clients, statuses::PartitionStatuses};
+use crate::routing::statuses::PartitionStatuses;
 
 /// How long an attempt to spread keys waits behind each fence. Producers time out much later.
 pub(crate) const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,7 +58,6 @@ async fn check_spread(statuses: &PartitionStatuses, queue: &Topic, forget_job_id
     if let Some(problem) = spread_count_blocker(queue.key_partition_count(), queue.config.partitions) {
         return Err(refusal(queue, &problem));
     }
-    check_older_clients(&statuses.router, queue).await?;
     let mut old = check_switched(statuses, queue).await?;
     old.truncate(queue.key_partition_count() as usize);
     if let Some(problem) = job_ids_blocker(&old).filter(|_| !forget_job_ids) {

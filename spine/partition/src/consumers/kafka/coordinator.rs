@@ -7,7 +7,7 @@ use std::{
 
 use arqon_kafka::Code;
 use arqon_proto::{
-    Feature, limits,
+    limits,
     wire::{self, kafka_group_change::Change},
 };
 use arqon_raft::ProposeError;
@@ -89,7 +89,7 @@ impl Coordinator {
         let mut cleanup_at = Instant::now() + CLEANUP_INTERVAL;
         loop {
             if in_flight.is_none() && self.outbox.len() > 0 {
-                let record = wire::ControlRecord { kafka_groups: self.take_changes(), ..Default::default() };
+                let record = wire::ControlRecord { kafka_groups: self.outbox.take_changes(), ..Default::default() };
                 in_flight = Some(Box::pin(leading.propose(record)));
             }
             tick_at = tick_at.or_else(|| (!self.groups.is_empty()).then(|| Instant::now() + TICK_INTERVAL));
@@ -122,19 +122,6 @@ impl Coordinator {
                 },
             }
         }
-    }
-
-    /// The changes for the next entry, without the fields that an older node would drop.
-    fn take_changes(&mut self) -> Vec<wire::KafkaGroupChange> {
-        let mut changes = self.outbox.take_changes();
-        for change in &mut changes {
-            if let Some(Change::Store(group)) = &mut change.change
-                && self.replica.require_feature(Feature::KafkaGroupTopics).is_err()
-            {
-                group.topics.clear();
-            }
-        }
-        changes
     }
 
     /// Calls `act` with the caller's group, which is empty if it does not exist.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, Compression, DecodeError, Feature, RecordRef, limits,
+    Batch, Compression, DecodeError, RecordRef, limits,
     planted::{self, Bug},
     records,
     wire::{self, LogStart, compaction_command::Command},
@@ -238,10 +238,9 @@ impl<'a> Pass<'a> {
             Compression::None => Compression::Lz4,
             chosen => chosen,
         };
-        let has_plan = self.written.is_empty() && self.replica.require_feature(Feature::ResumablePasses).is_ok();
         let next = wire::BasePart {
             number: self.written.len() as u64,
-            plan: has_plan.then_some(self.plan),
+            plan: self.written.is_empty().then_some(self.plan),
             ..Default::default()
         };
         let mut survivors = Survivors {

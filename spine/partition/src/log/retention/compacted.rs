@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_archive::extents;
 use arqon_proto::{
-    Feature, Term,
+    Term,
     planted::{self, Bug},
     wire::{self, Base, archive_command, compaction_command::Command},
 };
@@ -157,7 +157,6 @@ impl Retention {
     ) -> Result<(), Error> {
         let replica = &self.replica;
         if offset > replica.first_offset().0 {
-            replica.require_feature(Feature::Compaction)?;
             submissions.delete(term, revision, record_of(Command::Start(offset))).await?;
         }
         if offset > replica.first_offset().0 {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    Feature, IN_ORDER_HEADER, Record, TopicClass, decode_stamps, is_kept_by_retries,
+    IN_ORDER_HEADER, Record, TopicClass, decode_stamps, is_kept_by_retries,
     limits::DEAD_LETTER_COUNT_MAX,
     retry_headers,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
@@ -90,7 +90,6 @@ impl DeadLetterAdmin {
     ) -> Result<(HandleDeadLettersResponse, Option<Error>), Error> {
         let replica = &self.replica;
         let term = self.require_dead_letter_leader()?;
-        replica.require_feature(Feature::QueueControl)?;
         if offsets.len() > DEAD_LETTER_COUNT_MAX {
             return Err(invalid(
                 "offsets",

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use antidote::{Mutex, MutexGuard};
-use arqon_proto::{Feature, JoinedJobs, wire::PipelineState};
+use arqon_proto::{JoinedJobs, wire::PipelineState};
 use futures_util::{StreamExt, stream};
 use roaring::RoaringTreemap;
 use tokio::time::{Instant, sleep, timeout};
@@ -221,9 +221,6 @@ async fn ended_among(
     }
     if ended.is_empty() {
         return None;
-    }
-    if replica.settings().format < Feature::Pipelines.format() {
-        return Some((source, ended, 0));
     }
     let handover_end = Follower::new(&*replica.services, &replica.topic.tenant).handover_end(&source).await?;
     Some((source, ended, handover_end))

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use antidote::Mutex;
 use arqon_proto::{
-    BatchBuilder, Compression, EventType, Feature, NEEDS_HEADER, Record, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
-    labels_in, limits,
+    BatchBuilder, Compression, EventType, NEEDS_HEADER, Record, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, labels_in,
+    limits,
     wire::{self, Schedule, ScheduleCatchUp, ScheduleFiring, ScheduleOverlap},
 };
 use arqon_spine_core::{
@@ -148,7 +148,6 @@ impl ScheduleRunner {
             && cron.after(now_ms).next().is_some_and(|next_ms| next_ms < last_ms)
             && services.is_clock_trusted()
             && !services.is_time_in_doubt()
-            && self.replica.settings().format >= Feature::HeldTime.format()
     }
 
     /// Whether the schedule's last job or its pipeline is open, if that is known yet. A job that waits for labels which
@@ -175,7 +174,7 @@ impl ScheduleRunner {
         let follower = Follower::new(&*replica.services, &replica.topic.tenant);
         let at =
             JobsPartition { topic: replica.topic.name.clone(), partition: replica.partition.0, ..Default::default() };
-        if replica.settings().format < Feature::Pipelines.format() || job >= follower.handover_end(&at).await? {
+        if job >= follower.handover_end(&at).await? {
             return Some(false);
         }
         let run = replica.machine.lock().state.jobs().latest_run(job);
@@ -224,7 +223,6 @@ impl ScheduleRunner {
     }
 
     async fn propose(&self, jobs: wire::JobsCommand) -> Result<(), Error> {
-        self.replica.require_feature(Feature::Schedules)?;
         let proposed = self.leading.propose(wire::ControlRecord { jobs: Some(jobs), ..Default::default() }).await;
         proposed.map(drop).map_err(|cause| self.replica.propose_error(&cause, true))
     }

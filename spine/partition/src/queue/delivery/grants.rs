@@ -13,7 +13,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, Feature, LeaseKey, limits,
+    Batch, LeaseKey, limits,
     wire::{self, OffsetRange, OrderedJob, QueueGrant, Withdrawal},
 };
 use arqon_raft::Readable;
@@ -343,12 +343,7 @@ impl<'a> Grants<'a> {
             return None;
         }
         self.new_group_count += 1;
-        let format = shared.state.format();
-        Some(Target {
-            queue_id: if format >= Feature::TopicIds.format() { self.new_queue_id() } else { 0 },
-            start: (format >= Feature::JobOptions.format()).then_some(log_start),
-            floor: log_start,
-        })
+        Some(Target { queue_id: self.new_queue_id(), start: Some(log_start), floor: log_start })
     }
 
     /// The command that creates the queue of a group that has none.
@@ -362,7 +357,7 @@ impl<'a> Grants<'a> {
         let limits = Limits::of(self.replica);
         let state = &self.replica.machine.lock().state;
         let is_needed = dispatch::is_needed(state.jobs(), state.queue(group), target.floor, &limits);
-        (is_needed && state.format() >= Feature::Routing.format()).then_some(limits)
+        is_needed.then_some(limits)
     }
 
     /// A unique queue id: any other queue of the group is created by another entry or in another Raft group.

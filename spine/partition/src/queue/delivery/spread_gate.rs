@@ -15,7 +15,7 @@ use std::{
 };
 
 use antidote::{Mutex, MutexGuard};
-use arqon_proto::{DecodeError, Feature, key_hash, records, wire};
+use arqon_proto::{DecodeError, key_hash, records, wire};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error},
     state::layouts::{earlier_partition_count, mark_above, partition_count_at},
@@ -114,9 +114,6 @@ impl SpreadGate {
 fn later_jobs(unsent: &Unsent<'_>) -> BTreeMap<u64, u32> {
     let first_count = unsent.replica.settings().first_partition_count;
     let state = &unsent.replica.machine.lock().state;
-    if state.format() < Feature::QueueGrowth.format() {
-        return BTreeMap::new();
-    }
     let all = unsent.granted.in_order.iter().map(|job| (*job, partition_count_at(state.layouts(), *job)));
     all.filter(|(_, count)| *count > first_count).collect()
 }

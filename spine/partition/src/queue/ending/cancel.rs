@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use arqon_proto::{
-    Feature, limits,
+    limits,
     wire::{self, queue_command::Command},
 };
 use arqon_spine_core::{
@@ -138,7 +138,7 @@ impl<'a> Cancellations<'a> {
         let is_unstarted =
             timers.by_group.get(group).is_some_and(|group_timers| group_timers.started.is_unstarted(job.offset));
         let is_awaited = is_limited || queue.order().is_ordered(job.offset);
-        if shared.state.format() >= Feature::CancellationHolds.format() && is_awaited && !is_unstarted {
+        if is_awaited && !is_unstarted {
             command.hold_ms = owner.lease_ms;
         }
         let recipient = Recipient { queue_id: queue.id(), group: group.to_owned(), worker: owner.worker.clone() };

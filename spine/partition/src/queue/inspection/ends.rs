@@ -70,7 +70,7 @@ pub(crate) async fn result_of_group(replica: &Replica, group: &str, job: u64) ->
         let mut found = search(replica, vec![job], Some(group.to_owned()), from).await?;
         match (found.results.pop(), found.next) {
             (None, Some(next)) => from = next,
-            (result, _) => return Ok(result.filter(|_| found.of_worker_group)),
+            (result, _) => return Ok(result),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Builds the next entry from all pending work.
 
-use arqon_proto::{Feature, Offset};
+use arqon_proto::Offset;
 use arqon_raft::ProposeError;
 use futures_util::FutureExt;
 use prost::Message;
@@ -72,7 +72,6 @@ impl QueueLeader<'_> {
             && self.rig.is_none()
             && self.granter.workers.has_polls()
             && self.granter.ignores_leases()
-            && self.replica.machine.lock().state.format() >= Feature::EmbeddedGrants.format()
     }
 
     /// Grants offered jobs in their own entry, if they directly follow `seen_end`. Since the last build has dealt with

@@ -2,10 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use arqon_proto::{
-    Feature,
-    wire::{self, queue_command::Command},
-};
+use arqon_proto::wire::{self, queue_command::Command};
 use arqon_spine_core::error::Error;
 use tokio::time::Instant;
 
@@ -100,10 +97,9 @@ impl<'a> Settlements<'a> {
     /// Adds the leases that are still held to the entry, or responds immediately if there are none. Renewed leases
     /// restart at `now`. Otherwise a renewal that waited long for the previous commit could expire in this same entry.
     fn add_one(&self, settle: Settle, entry: &mut Entry, timers: &mut Timers<'_>, now: Instant) {
-        let (keeps_reasons, ranges, lost);
+        let (ranges, lost);
         {
             let shared = self.replica.machine.lock();
-            keeps_reasons = shared.state.format() >= Feature::DeliveryHistory.format();
             let queue = settle.queue(&shared.state);
             (ranges, lost) = settle.split(queue);
             if let (Some(queue), Some(group_timers)) = (queue, timers.by_group.get_mut(&settle.group)) {
@@ -123,11 +119,8 @@ impl<'a> Settlements<'a> {
         }
         let command = match settle.kind {
             SettleKind::Ack => Command::Ack(wire::QueueAck { ranges }),
-            SettleKind::Nack { delay_ms, .. } if !keeps_reasons => {
-                Command::Nack(wire::QueueNack { ranges, delay_ms, ..Default::default() })
-            }
             SettleKind::Nack { delay_ms, unstarted, ref reason } => {
-                // From this format on, every failed attempt has a reason, so that attempts can be distinguished.
+                // Every failed attempt has a reason, so that attempts can be distinguished.
                 let reason = if reason.is_empty() { "given back without a reason" } else { reason };
                 let reason = if unstarted { String::new() } else { reason.to_owned() };
                 Command::Nack(wire::QueueNack { ranges, delay_ms, unstarted, reason })

@@ -7,7 +7,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Feature, Offset,
+    Offset,
     wire::{self, LeaseRef, queue_command::Command},
 };
 use arqon_spine_core::{
@@ -123,8 +123,6 @@ impl<'a> Timers<'a> {
     /// Adds commands for the leases that have expired.
     pub(crate) fn add_expired(&mut self, entry: &mut Entry, now: Instant) {
         let shared = self.replica.machine.lock();
-        let keeps_reasons = shared.state.format() >= Feature::DeliveryHistory.format();
-        let counts_crashes = shared.state.format() >= Feature::CrashIsolation.format();
         for (group, group_timers) in &mut self.by_group {
             if !entry.has_capacity() {
                 return;
@@ -138,11 +136,6 @@ impl<'a> Timers<'a> {
                 let mut is_leased = false;
                 for (from, to, lease) in leases.iter().flat_map(|leases| leases.within(first, end)) {
                     is_leased = true;
-                    if !keeps_reasons {
-                        let ranges = expired.entry((false, "")).or_default();
-                        push_range(ranges, from, (to - from) as u32, lease.attempt);
-                        continue;
-                    }
                     for (from, to, unstarted) in group_timers.started.split(from, to) {
                         let worker = if unstarted { "" } else { lease.owner.worker.as_str() };
                         let ranges = expired.entry((unstarted, worker)).or_default();
@@ -155,7 +148,7 @@ impl<'a> Timers<'a> {
             }
             for ((unstarted, worker), ranges) in expired {
                 let reason = if worker.is_empty() { String::new() } else { format!("worker {worker} fell silent") };
-                let crashed = counts_crashes && !unstarted;
+                let crashed = !unstarted;
                 entry.add_internal(group, Command::Expire(wire::QueueExpire { ranges, unstarted, reason, crashed }));
             }
         }

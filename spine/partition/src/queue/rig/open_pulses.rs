@@ -5,6 +5,7 @@
 //! | the rig is released during the pulse | a late report of its own gateway |
 //! | its gateway reports that it cannot confirm | a gateway that claims the rig, and whose silence hook succeeds |
 //! | a recovery or restore, which may have lost pulses | an administrator's acknowledgement |
+//! | the raise from a format that did not record them | |
 
 use std::time::Duration;
 
@@ -27,24 +28,31 @@ const HOOK_WAIT: Duration = Duration::from_secs(2);
 /// How long a read of the rig waits for the pulse that a recovery or restore opens.
 const LOST_PULSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether the partition's format has open pulses.
-pub(super) fn are_kept(state: &PartitionState) -> bool {
-    state.format() >= Feature::OpenPulses.format()
-}
-
-/// Whether a recovery or restore has yet to open its pulse. It may have to wait for the log's format to be raised.
+/// Whether a recovery or restore has yet to open its pulse.
 pub(crate) fn is_lost_pulse_due(replica: &Replica) -> bool {
     let settings = replica.settings();
     is_due(&settings, replica.machine.lock().state.rig().status())
 }
 
 fn is_due(settings: &Settings, rig: &wire::RigState) -> bool {
-    settings.format >= Feature::OpenPulses.format() && settings.recoveries > rig.recoveries
+    settings.recoveries > rig.recoveries
 }
 
 fn lost_pulse(replica: &Replica, recoveries: u32) -> OpenPulse {
     let reason = "the queue was restored or recovered, so its log may lack pulses".to_owned();
     OpenPulse { recoveries, reason, time_ms: replica.services.now_ms(), ..Default::default() }
+}
+
+/// The pulse for the entry that raises a log from `format`, if that may have had pulses without recording the open ones.
+/// It also stands for a restore that is due.
+pub(crate) fn unrecorded_pulse(replica: &Replica, format: u32) -> Option<wire::RigCommand> {
+    // A log below the first format with rigs is new, and has leased no job.
+    let is_unrecorded = (Feature::Rigs.format()..Feature::OpenPulses.format()).contains(&format);
+    (replica.topic.exclusive && is_unrecorded).then(|| {
+        let reason = "the queue was upgraded from a version that did not record open pulses".to_owned();
+        let pulse = OpenPulse { reason, ..lost_pulse(replica, replica.settings().recoveries) };
+        wire::RigCommand { command: Some(Command::Open(pulse)) }
+    })
 }
 
 /// Adds the pulse that is due to a status that cannot wait for it. It has no id yet.
@@ -111,7 +119,7 @@ impl RigKeeper<'_> {
         let never_fires =
             !holder.operator_type.is_empty() && !state.rig().status().operator_types.contains(&holder.operator_type);
         let may_be_on = holder.firing || (never_fires && !self.is_returned && self.has_effects(&holder.group));
-        (may_be_on && are_kept(state) && !planted::has(Bug::ForgetsOpenPulse)).then(|| {
+        (may_be_on && !planted::has(Bug::ForgetsOpenPulse)).then(|| {
             let topic = &self.replica.topic.name;
             let worker = &holder.worker;
             tracing::warn!(topic, worker, "a gateway did not report the end of its pulse; the hardware may be on");
@@ -122,8 +130,7 @@ impl RigKeeper<'_> {
     /// Opens one pulse after each recovery or restore.
     pub(super) fn open_lost_pulses(&self, state: &PartitionState) -> Option<Command> {
         let recoveries = self.replica.settings().recoveries;
-        (recoveries > state.rig().status().recoveries && are_kept(state))
-            .then(|| Command::Open(lost_pulse(self.replica, recoveries)))
+        (recoveries > state.rig().status().recoveries).then(|| Command::Open(lost_pulse(self.replica, recoveries)))
     }
 
     /// See [`wire::LeftOpen`]. A gateway that was frozen may have started the hardware after a successor silenced it, so
@@ -134,7 +141,7 @@ impl RigKeeper<'_> {
         request: &wire::ReportPulse,
         now: Instant,
     ) -> Vec<Command> {
-        let Some(left) = request.left_open.as_ref().filter(|_| are_kept(state)) else { return Vec::new() };
+        let Some(left) = &request.left_open else { return Vec::new() };
         let rig = state.rig().status();
         let lease = request.lease.unwrap_or_default();
         let current = rig.holder.clone().filter(|holder| has_fired(holder, request, left.number));

@@ -55,11 +55,10 @@ impl MetricWriter<'_> {
         ConstGauge::new(value).encode(self.0.encode_descriptor(name, help, None, MetricType::Gauge)?)
     }
 
-    /// Emits a gauge in seconds, and in milliseconds under its legacy name.
+    /// Emits a gauge in seconds.
     pub(super) fn time_gauge(&mut self, name: &str, help: &str, value_ms: i64) -> fmt::Result {
         let encoder = self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
-        ConstGauge::new(value_ms as f64 / 1e3).encode(encoder)?;
-        self.gauge(&format!("{name}_ms"), &format!("Deprecated: use arqon_{name}_seconds"), value_ms)
+        ConstGauge::new(value_ms as f64 / 1e3).encode(encoder)
     }
 
     /// Always emits every bucket, even empty ones, so that histograms can be aggregated across nodes and over time.

@@ -18,18 +18,16 @@ impl Shared {
         let session = self.credentials.session();
         if request.is_permission_check() {
             self.port.api.jobs.check_worker(&session, &request)?;
-            self.older_cache.iter().try_for_each(|cache| cache.check_start(&session, &request.topic))?;
             return Ok(Reply::plain(Body::Leased(wire::Leased::default())));
         }
         let (partition, operator) = self.port.api.jobs.admit_worker(&session, &mut request)?;
+        if !request.sees_added_partitions {
+            self.port.api.topics.check_partial_worker(&session, &request)?;
+        }
         // A client that does not read gets no more jobs.
         drop(self.share.lock_responses().await);
-        let older_poll = (!request.sees_added_partitions).then(|| request.clone());
-        self.check_older_poll(older_poll.as_ref()).await?;
         let (leased, batches, receipt) =
             self.port.api.jobs.lease(&session, &partition, request, operator, kind).await?;
-        // The answer can change during a long poll. Jobs in a dropped reply return to their queue.
-        self.check_older_poll(older_poll.as_ref()).await?;
         Ok(Reply { body: Body::Leased(leased), batches, quota: None, receipt: Some(receipt) })
     }
 

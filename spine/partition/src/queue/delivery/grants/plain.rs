@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use arqon_proto::{Feature, Offset, limits};
+use arqon_proto::{Offset, limits};
 use tokio::time::Instant;
 
 use super::{Grants, Served};
@@ -35,14 +35,12 @@ impl Grants<'_> {
             self.readable.next_offset.0
         };
         let mut candidates = self.candidates((group, target), group_timers, wanted_count, end);
-        let can_route = self.replica.machine.lock().state.format() >= Feature::Routing.format();
-        if can_route && dispatch::would_pass_over(self.replica, group, &candidates.redeliveries) {
+        if dispatch::would_pass_over(self.replica, group, &candidates.redeliveries) {
             return None;
         }
         let size_before = self.size;
         let skipped_before = self.skipped.count();
         let beyond = candidates.fresh.back().map(|(_, end)| *end);
-        let routing = can_route.then_some(routing);
         let mut selector =
             InLogOrder { candidates: &mut candidates, routing, labels: Labels::default(), is_blocked: false };
         let out = self.serve_workers((group, target), &mut selector, worker_queue, accepts, None);
@@ -94,8 +92,7 @@ impl Grants<'_> {
 /// Plain candidates, up to the first job whose schema is for another worker.
 struct InLogOrder<'a> {
     candidates: &'a mut Candidates,
-    /// `None` if the cluster's format has no routing.
-    routing: Option<&'a SchemaRouting<'a>>,
+    routing: &'a SchemaRouting<'a>,
     labels: Labels,
     /// Whether it has met such a job.
     is_blocked: bool,
@@ -111,8 +108,7 @@ impl Selector for InLogOrder<'_> {
     }
 
     fn route_first(&mut self, batch: &JobBatch, _: bool) -> Route {
-        let first = self.candidates.first().zip(self.routing);
-        if first.is_none_or(|(job, routing)| routing.allows_job(&self.labels, batch, job.offset)) {
+        if self.candidates.first().is_none_or(|job| self.routing.allows_job(&self.labels, batch, job.offset)) {
             return Route::Here;
         }
         self.is_blocked = true;

@@ -1,7 +1,7 @@
 //! Turns the selected jobs into leases with signed tokens.
 
 use arqon_proto::{
-    Feature, LeaseKey, Offset,
+    LeaseKey, Offset,
     wire::{self, LeaseClaims},
 };
 use arqon_spine_core::state::{LeaseOwner, ranges_of};
@@ -43,12 +43,8 @@ impl Grants<'_> {
         }
         // All tokens of a grant lie in one buffer.
         let mut tokens = BytesMut::with_capacity(jobs.len() * (key.token_size(&claims) + OFFSET_GROWTH));
-        let shared = self.replica.machine.lock();
-        let format = shared.state.format();
-        let partition_count = shared.state.partition_count();
-        drop(shared);
-        let reports_started = format >= Feature::DeliveryHistory.format();
-        let unmarked = !waiting.marks_steps && format >= Feature::Pipelines.format();
+        let partition_count = self.replica.machine.lock().state.partition_count();
+        let unmarked = !waiting.marks_steps;
         let steps = jobs.iter().filter(|(_, stamp)| stamp.is_step && replay.is_none());
         let steps = steps.map(|(job, stamp)| (job.offset, *stamp)).collect();
         let has_grown = partition_count > self.replica.settings().first_partition_count;
@@ -65,7 +61,7 @@ impl Grants<'_> {
                     attempt,
                     lease_ms: owner.lease_ms,
                     token: tokens.split().freeze(),
-                    begun: if reports_started { started } else { 0 },
+                    begun: started,
                     alone: is_suspect && waiting.isolates,
                 }
             };
