@@ -102,7 +102,7 @@ pub(super) fn sign_req(operands: &[Value]) -> Option<Value> {
     let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(canonical.as_bytes()));
     let parts = [day, region, service, "aws4_request"];
     let key = parts.into_iter().fold(format!("AWS4{secret_key}").into_bytes(), |key, part| sign(&key, part));
-    let signature = hex::encode(&sign(&key, &string_to_sign));
+    let signature = hex::encode(sign(&key, &string_to_sign));
     let authorization =
         format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={names},Signature={signature}");
 

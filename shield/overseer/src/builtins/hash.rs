@@ -7,7 +7,7 @@ use super::Value;
 
 pub(super) fn md5(operands: &[Value]) -> Option<Value> {
     let [Value::String(text)] = operands else { return None };
-    Some(hex::encode(&Md5::digest(text)).into())
+    Some(hex::encode(Md5::digest(text)).into())
 }
 
 pub(super) fn sha1(operands: &[Value]) -> Option<Value> {
@@ -33,7 +33,7 @@ pub(super) fn hmac_md5(operands: &[Value]) -> Option<Value> {
     }
     let inner = Md5::new().chain_update(block.map(|byte| byte ^ 0x36)).chain_update(text).finalize();
     let outer = Md5::new().chain_update(block.map(|byte| byte ^ 0x5c)).chain_update(inner).finalize();
-    Some(hex::encode(&outer).into())
+    Some(hex::encode(outer).into())
 }
 
 pub(super) fn hmac_sha1(operands: &[Value]) -> Option<Value> {
