@@ -54,10 +54,11 @@ def test_rust(release_tree, local, tmp_path):
     (tmp_path / "examples").mkdir()
     for source in *release_tree.glob("sdk/examples/*.rs"), *release_tree.glob("operators/examples/*.rs"):
         shutil.copy(source, tmp_path / f"examples/released-{source.name}")
-    # With the same versions and profiles, the workspace's libraries are reused.
+    # With the same versions and profile, the workspace's libraries are reused.
     shutil.copy(ROOT / "Cargo.lock", tmp_path)
-    _, heading, profiles = (ROOT / "Cargo.toml").read_text().partition("[profile.dev]")
-    (tmp_path / "Cargo.toml").write_text(MANIFEST + heading + profiles)
+    workspace = (ROOT / "Cargo.toml").read_text()
+    profile = workspace[workspace.index("[profile.dev]") : workspace.index("[profile.release]")]
+    (tmp_path / "Cargo.toml").write_text(MANIFEST + profile)
     subprocess.run(["cargo", "build", "--examples", "--target-dir", TARGET], cwd=tmp_path, check=True)
 
     workers = {
