@@ -7,7 +7,7 @@
 //! remain because logs are applied again after a restart, a repair or a restore, and must give the same state.
 
 /// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
-pub const FORMAT_NEWEST: u32 = 19;
+pub const FORMAT_NEWEST: u32 = 20;
 
 /// The oldest format at which a cluster serves clients. A cluster or partition with an older one raises itself to it.
 pub const FORMAT_MIN: u32 = 19;
@@ -82,4 +82,5 @@ features! {
     19  HeldTime           "Job ids, producers, schedules and provider keys survive a wrong clock."
     19  PartitionRecovery  "Recovery of one partition from its surviving replica."
     19  JobIdCounts        "The queue setting `job_ids`."
+    20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
 }

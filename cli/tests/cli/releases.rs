@@ -98,7 +98,8 @@ fn check_source(minor: u32, source: Source) {
         return check_topic_backups(&bus, minor);
     }
     let format = bus.json("cluster status")[0]["format"].as_u64().unwrap();
-    assert!(format >= 19, "the cluster serves clients at format {format}");
+    // Release 0.6.0 must not raise the log of a rig of 0.3.0.
+    assert_eq!(format, if (minor, source) == (3, Source::Node) { 20 } else { 19 });
     // An idle group expires after a week, unless a restore or the saved time of a node of 0.6.0 or later pauses expiry.
     if source != Source::Node || minor >= 6 {
         assert_eq!(bus.json("consume kept.events --group readers --limit 1")[0]["offset"], 2);

@@ -29,10 +29,7 @@ const UNTRUSTED_CA_FRAGMENT: &str = "see tls.ca_file";
 impl Nemesis<'_> {
     pub(super) async fn wrong_node(&mut self) -> Result<Option<Active>, Error> {
         let fault = Fault::WrongNode;
-        // Earlier releases accept the duplicate.
-        let Some(node) = self.pick(&self.cluster.nodes()).filter(|_| self.plan.binaries.is_none()) else {
-            return Ok(None);
-        };
+        let Some(node) = self.pick(&self.cluster.nodes()) else { return Ok(None) };
         self.begins(fault, node, &[]).await;
         let exit = self.cluster.start_copy(node, DETECT_TIMEOUT).await?;
         let is_rejected =
@@ -48,10 +45,7 @@ impl Nemesis<'_> {
 
     pub(super) async fn foreign_ca(&mut self) -> Result<Option<Active>, Error> {
         let fault = Fault::ForeignCa;
-        // Earlier releases report that they are ready.
-        let Some(node) = self.pick(&self.cluster.nodes()).filter(|_| self.plan.binaries.is_none()) else {
-            return Ok(None);
-        };
+        let Some(node) = self.pick(&self.cluster.nodes()) else { return Ok(None) };
         self.begins(fault, node, &[node]).await;
         self.cluster.stop(node).await?;
         self.cluster.set_foreign(node, true)?;

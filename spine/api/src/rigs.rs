@@ -36,7 +36,9 @@ pub(super) async fn check_no_pulse(router: &Router, tenant: &str, name: &str) ->
     let problem = match rig.holder.is_some_and(|holder| holder.firing) {
         true => format!("{name} has a pulse in progress; stop its operator first"),
         false if rig.open.is_empty() => return Ok(()),
-        false => format!("{name} has an open pulse; check the hardware, then run `arqon queue acknowledge {name}`"),
+        false => format!(
+            "{name} has an open pulse; check the hardware, then run `arqon queue acknowledge {name} --reason TEXT`"
+        ),
     };
     Err(invalid("topic", problem))
 }

@@ -1,7 +1,7 @@
 //! Raises a cluster with an older format to [`FORMAT_MIN`]. Until then, this node serves no client and opens no partition.
 //!
 //! A quorum is enough, so that a dead node does not keep the cluster down. An older binary that returns stops at the
-//! entry. The format goes no higher, so that the cluster can still be rolled back to the first release that has it.
+//! entry. The format goes no higher than it must, so that the cluster can still be rolled back to 0.6.0.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    Raise,
-    /// The reason why it is too early.
-    Wait(String),
+    /// The format to raise it to.
+    Raise(u32),
+    AwaitQuorum,
     /// The reason why this node cannot run beside another.
     Exit(String),
 }
@@ -34,7 +34,7 @@ impl MetadataGroup {
     pub(super) async fn migrate(&self) -> Result<(), String> {
         // A new cluster chooses its format first.
         let _ = self.watch().wait_for(|published| !published.state.is_bootstrapping()).await;
-        let mut logged_reason = String::new();
+        let mut has_warned = false;
         while !self.published().state.may_serve() {
             let nodes = Vec::from_iter(self.published().state.nodes().iter().map(|info| NodeId(info.node)));
             let reports = call_all::<GetReport>(REPORT_TIMEOUT, self.host(), nodes, &()).await;
@@ -43,18 +43,17 @@ impl MetadataGroup {
                 break;
             }
             match next_step(state, &self.group().status().voters, &reports) {
-                Step::Raise => {
-                    let raise = Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_MIN });
+                Step::Raise(format) => {
                     // It is rejected if another node was faster.
-                    if self.submit(raise).await.is_ok() {
-                        tracing::info!(from = state.format(), to = FORMAT_MIN, "raised the cluster format");
+                    if self.submit(Command::RaiseFormat(wire::RaiseFormatCommand { format })).await.is_ok() {
+                        tracing::info!(from = state.format(), to = format, "raised the cluster format");
                     }
                 }
-                Step::Wait(reason) if reason != logged_reason => {
-                    tracing::warn!("cannot raise the cluster format yet: {reason}");
-                    logged_reason = reason;
+                Step::AwaitQuorum if !has_warned => {
+                    tracing::warn!("cannot raise the cluster format until most nodes run this version and respond");
+                    has_warned = true;
                 }
-                Step::Wait(_) => {}
+                Step::AwaitQuorum => {}
                 Step::Exit(reason) => return Err(reason),
             }
             sleep(RETRY_DELAY).await;
@@ -80,36 +79,26 @@ pub(super) fn precedes_migration(command: &wire::MetadataCommand) -> bool {
 /// `voters` are those of the metadata group, and `reports` come from the nodes that respond.
 fn next_step(state: &MetadataState, voters: &[NodeId], reports: &[(NodeId, Report)]) -> Step {
     let format = state.format();
-    // These formats do not record whether a rig is on. 0.6.0 would raise its log without opening a pulse.
-    let is_unrecorded = format < Feature::OpenPulses.format();
-    let rigs = Vec::from_iter(state.topics().filter(|topic| is_unrecorded && topic.config.exclusive));
-    for (node, report) in reports {
-        if report.format_max < FORMAT_MIN {
-            return Step::Exit(format!(
-                "cannot raise the cluster format from {format} to {FORMAT_MIN}: node {node} runs a version older than \
-                 0.6.0; stop all nodes and upgrade them together, or upgrade the cluster to 0.6.0 first"
-            ));
-        }
-        if report.format_min < FORMAT_MIN && !rigs.is_empty() {
-            return Step::Exit(format!(
-                "cannot raise the cluster format from {format} to {FORMAT_MIN}: node {node} runs 0.6.0, which would \
-                 assume that the rigs are off; stop all nodes and upgrade them together, or check the hardware and \
-                 run `arqon cluster finish-upgrade` with 0.6.0 first"
-            ));
-        }
+    // These formats do not record whether a rig is on. Each rig's log is raised after the metadata, at any later time,
+    // and 0.6.0 would do that without opening a pulse. So such a cluster gets a format that 0.6.0 refuses.
+    let has_unrecorded_rig =
+        format < Feature::OpenPulses.format() && state.topics().any(|topic| topic.config.exclusive);
+    let target = if has_unrecorded_rig { Feature::UnrecordedPulses.format() } else { FORMAT_MIN };
+    if let Some((node, report)) = reports.iter().find(|(_, report)| report.format_max < target) {
+        let (version, alternative) = match report.format_max < FORMAT_MIN {
+            true => ("a version older than 0.6.0", "upgrade the cluster to 0.6.0"),
+            false => (
+                "0.6.0, which would assume that the rigs are off",
+                "check the hardware and run `arqon cluster finish-upgrade` with 0.6.0",
+            ),
+        };
+        return Step::Exit(format!(
+            "cannot raise the cluster format from {format} to {target}: node {node} runs {version}; stop all nodes and \
+             upgrade them together, or {alternative} first"
+        ));
     }
-    let has_quorum =
-        |nodes: &[NodeId]| reports.iter().filter(|(node, _)| nodes.contains(node)).count() > nodes.len() / 2;
-    if !has_quorum(voters) {
-        return Step::Wait("most nodes do not respond; start them with this version".to_owned());
-    }
-    for rig in rigs {
-        if !has_quorum(&Vec::from_iter(rig.partitions[0].replicas.iter().map(|replica| NodeId(replica.node)))) {
-            let name = &rig.config.name;
-            return Step::Wait(format!("most nodes of the rig {name} do not respond; start them with this version"));
-        }
-    }
-    Step::Raise
+    let responding = reports.iter().filter(|(node, _)| voters.contains(node)).count();
+    if responding > voters.len() / 2 { Step::Raise(target) } else { Step::AwaitQuorum }
 }
 
 #[cfg(test)]
@@ -117,10 +106,10 @@ mod tests {
     use super::*;
 
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-    /// The lowest and highest format that each release reports.
-    const CURRENT: (u32, u32) = (FORMAT_MIN, FORMAT_MIN);
-    const RELEASE_0_6: (u32, u32) = (0, 19);
-    const RELEASE_0_5: (u32, u32) = (0, 18);
+    /// The highest format that each release reports.
+    const CURRENT: u32 = arqon_proto::FORMAT_NEWEST;
+    const RELEASE_0_6: u32 = 19;
+    const RELEASE_0_5: u32 = 18;
 
     /// Three nodes at this format, and a rig with this replication factor.
     fn cluster(format: u32, rig_replication: Option<u32>) -> MetadataState {
@@ -147,18 +136,17 @@ mod tests {
         state
     }
 
-    fn step(state: &MetadataState, responding: &[(u64, (u32, u32))]) -> Step {
-        let report =
-            |&(node, (format_min, format_max))| (NodeId(node), Report { format_min, format_max, ..Report::default() });
+    fn step(state: &MetadataState, responding: &[(u64, u32)]) -> Step {
+        let report = |&(node, format_max)| (NodeId(node), Report { format_max, ..Report::default() });
         next_step(state, &VOTERS, &Vec::from_iter(responding.iter().map(report)))
     }
 
     #[test]
     fn a_quorum_raises_the_format_unless_an_older_node_runs() {
         let state = cluster(18, Some(3));
-        assert!(matches!(step(&state, &[(1, CURRENT)]), Step::Wait(_)));
-        assert_eq!(step(&state, &[(1, CURRENT), (3, CURRENT)]), Step::Raise);
-        assert_eq!(step(&state, &[(1, CURRENT), (2, RELEASE_0_6), (3, RELEASE_0_6)]), Step::Raise);
+        assert_eq!(step(&state, &[(1, CURRENT)]), Step::AwaitQuorum);
+        assert_eq!(step(&state, &[(1, CURRENT), (3, CURRENT)]), Step::Raise(19));
+        assert_eq!(step(&state, &[(1, CURRENT), (2, RELEASE_0_6), (3, RELEASE_0_6)]), Step::Raise(19));
         let beside_older = step(&state, &[(1, CURRENT), (2, CURRENT), (3, RELEASE_0_5)]);
         assert!(
             matches!(&beside_older, Step::Exit(it) if it.contains("node 3 runs a version older")),
@@ -169,13 +157,13 @@ mod tests {
     #[test]
     fn only_this_version_raises_a_rig_whose_format_has_no_open_pulses() {
         let mixed = [(1, CURRENT), (2, CURRENT), (3, RELEASE_0_6)];
-        assert_eq!(step(&cluster(11, None), &mixed), Step::Raise);
+        assert_eq!(step(&cluster(11, None), &mixed), Step::Raise(19));
         assert!(matches!(step(&cluster(11, Some(3)), &mixed), Step::Exit(it) if it.contains("rigs are off")));
-        assert_eq!(step(&cluster(11, Some(3)), &mixed[..2]), Step::Raise);
 
+        // The node with a rig's only replica may be lost.
         let state = cluster(11, Some(1));
         let holder = state.topic("lab", "lamp.jobs").unwrap().partitions[0].replicas[0].node;
         let others = Vec::from_iter((1..=3).filter(|node| *node != holder).map(|node| (node, CURRENT)));
-        assert!(matches!(step(&state, &others), Step::Wait(it) if it.contains("lamp.jobs")));
+        assert_eq!(step(&state, &others), Step::Raise(20));
     }
 }

@@ -784,3 +784,21 @@ fn format_19_time_hold_matches_its_fixture() {
     apply(&mut state, job(3), 2, MONTH_MS);
     assert_eq!((state.held_time_ms(), known(&state)), (None, [None, Some(1)]), "the time is accepted");
 }
+
+#[test]
+fn format_20_matches_its_fixture() {
+    let raise = |format| wire::QueueCommand {
+        group: String::new(),
+        command: Some(Command::RaiseFormat(wire::RaiseFormatCommand { format })),
+    };
+    let pulse = wire::OpenPulse { reason: "upgraded".into(), ..Default::default() };
+    let rig = vec![wire::RigCommand { command: Some(wire::rig_command::Command::Open(pulse)) }];
+    let state = after([
+        control(ControlRecord { queue: vec![raise(11)], ..Default::default() }),
+        control(ControlRecord { queue: vec![raise(20)], rig, ..Default::default() }),
+    ]);
+    let bytes = state_fixture("partition-state-v20.bin", &state.checkpoint());
+    assert_eq!(bytes, state.checkpoint());
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!((state.format(), state.rig().status().open.len()), (20, 1));
+}

@@ -172,8 +172,10 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
     } else {
         format!(" by {}", names(unconfirmed))
     };
-    let advice =
-        open.first().map(|open| format!(", then run `arqon queue acknowledge {}`", open.topic)).unwrap_or_default();
+    let advice = open
+        .first()
+        .map(|open| format!(", then run `arqon queue acknowledge {} --reason TEXT`", open.topic))
+        .unwrap_or_default();
     Err(Failure::failed(format!("NOT CONFIRMED{by}; check that hardware yourself{advice}")))
 }
 

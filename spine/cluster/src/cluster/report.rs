@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_MIN, FORMAT_NEWEST, GroupId, NodeId, PEER_VERSIONS, wire};
+use arqon_proto::{FORMAT_NEWEST, GroupId, NodeId, PEER_VERSIONS, wire};
 use arqon_raft::Group;
 use arqon_spine_core::{
     capacity::Capacity,
@@ -73,7 +73,6 @@ impl Reports {
             program: self.program.clone(),
             settings: Some(self.settings.clone()),
             peer_version_max: PEER_VERSIONS.max(),
-            format_min: FORMAT_MIN,
             format_max: FORMAT_NEWEST,
             not_ready: self.readiness.not_ready().unwrap_or_default(),
             metadata_applied,

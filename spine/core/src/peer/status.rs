@@ -110,9 +110,6 @@ pub struct Report {
     /// Its disk is too full to store new records.
     #[prost(bool, tag = "35")]
     pub is_disk_low: bool,
-    /// The format to which it raises an older cluster by itself; 0 in 0.6.0.
-    #[prost(uint32, tag = "36")]
-    pub format_min: u32,
 }
 
 impl Report {

@@ -230,7 +230,7 @@ impl RigKeeper<'_> {
             let topic = &self.replica.topic.name;
             let error = &state.rig().status().silence_error;
             let failure = if error.is_empty() { String::new() } else { format!(" and the silence hook failed ({error})") };
-            format!("a pulse is open{failure}, so the hardware may be on; check it, then run `arqon queue acknowledge {topic}`")
+            format!("a pulse is open{failure}, so the hardware may be on; check it, then run `arqon queue acknowledge {topic} --reason TEXT`")
         })
     }
 }
