@@ -33,7 +33,6 @@ pub use options::{DRAIN_MAX, PARALLELISM_MAX, RunOptions, check_registration};
 pub use presence::Presence;
 pub use reporter::JobReporter;
 use rig::RigHandler;
-pub(crate) use rig::Running;
 pub use rig::{Rig, RigJob, is_repeatable};
 use run_loop::run_on;
 

@@ -112,7 +112,7 @@ async fn a_cancelled_job_keeps_the_rig_until_its_pulse_has_ended() {
     job.put_back().await.unwrap_err();
     assert!(!lab.has_job_for("g").await && lab.rig().await.holder.unwrap().firing);
 
-    drop(pulse);
+    pulse.confirm_silent();
     assert_eq!(next(&mut gateway).await.event.offset, 1);
     let rig = lab.rig().await;
     assert_eq!((rig.unreported, rig.spent.unwrap().microjoules), (1, 1_000_000));
@@ -130,7 +130,7 @@ async fn only_a_repeatable_or_abandoned_pulse_lets_a_job_fire_again() {
     assert_eq!(lab.rig().await.spent.unwrap(), wire::Cost::default());
 
     let job = next(&mut gateway).await;
-    drop(job.fire(JOULE, true).await.unwrap());
+    job.fire(JOULE, true).await.unwrap().confirm_silent();
     job.retry(Duration::ZERO, "no signal").await.unwrap();
 
     let job = next(&mut gateway).await;
@@ -168,13 +168,13 @@ async fn a_budget_reserves_the_worst_case_and_outlasts_its_leader() {
     assert_eq!((waits.error.code(), waits.retry_in.is_some()), (Some(ErrorCode::BudgetExceeded), true));
     let fails = job.fire(joules(10.5), false).await.unwrap_err();
     assert_eq!((fails.error.code(), fails.retry_in), (Some(ErrorCode::BudgetExceeded), None));
-    drop(job.fire(joules(7.0), false).await.unwrap());
+    job.fire(joules(7.0), false).await.unwrap().confirm_silent();
 
     // A reset that is delivered twice forgets nothing that was spent in between.
     let reset = Some(wire::BudgetChange { limits: None, reset: 7 });
     job.fire(joules(0.5), false).await.unwrap_err();
     lab.admin.budget(JOBS, reset).await.unwrap();
-    drop(job.fire(joules(0.5), false).await.unwrap());
+    job.fire(joules(0.5), false).await.unwrap().confirm_silent();
     assert_eq!(lab.admin.budget(JOBS, reset).await.unwrap().spent.unwrap().microjoules, 500_000);
 }
 
@@ -210,7 +210,7 @@ async fn an_emergency_stop_names_silent_gateways_and_holds_over_a_restart() {
     let status = lab.admin.stop_operator("rig", true, "smoke").await.unwrap();
     assert_eq!(names(&status.unconfirmed), ["a", "deaf"]);
     assert_eq!(pulse.signal().interrupted().await, Interruption::Stopped);
-    drop(pulse);
+    pulse.confirm_silent();
     until("the gateway confirms", async || {
         names(&lab.admin.stop_operator("rig", true, "smoke").await.unwrap().confirmed) == ["a"]
     })
@@ -274,16 +274,12 @@ async fn an_open_pulse_holds_the_queue_and_the_stop_until_it_is_acknowledged() {
     until("the queue continues", async || lab.has_job_for("g").await).await;
 }
 
-/// The gateway must not take the setting from its cache, which may be stale or empty.
 #[tokio::test]
-async fn a_dropped_pulse_stays_open_if_silence_was_required_after_its_gateway_started() {
+async fn a_dropped_pulse_stays_open() {
     let lab = Lab::start(1).await;
     lab.submit().await;
     let mut gateway = lab.gateway("a", "g", LONG_LEASE).await;
     let job = next(&mut gateway).await;
-    job.fire(JOULE, false).await.unwrap().confirm_silent();
-    let change = wire::QueueSettingsChange { require_silence: Some(true), ..Default::default() };
-    lab.admin.configure_queue(JOBS, change).await.unwrap();
     drop(job.fire(JOULE, false).await.unwrap());
     job.finish(NewEvent::new("{}")).await.unwrap();
     until("the rig is released", async || lab.rig().await.holder.is_none()).await;

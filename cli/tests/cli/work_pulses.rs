@@ -51,6 +51,26 @@ fn only_an_orderly_exit_or_the_hook_ends_a_pulse() {
     cluster.stop();
 }
 
+/// A command may fail while it handles the interruption, before it has switched the device off.
+#[test]
+fn an_interrupted_command_ends_its_pulse_only_by_exiting_with_0() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    for code in [0, 1] {
+        let topic = format!("rig{code}.jobs");
+        create_with_job(&cluster, &topic);
+        let directory = tempfile::tempdir().unwrap();
+        let exec = format!("trap 'kill $!; wait; exit {code}' TERM; sleep 600 & echo $$ > pid; wait");
+        let mut work = cluster.arqon(&["work", &topic, "--group", "g", "--limit", "1", "--exec", &exec]);
+        let mut worker = work.current_dir(&directory).spawn().unwrap();
+        command_pid(directory.path());
+        run(&mut cluster.arqon(&["operator", "stop", &topic, "--now"]), b"");
+        assert!(worker.wait().unwrap().success());
+        assert_eq!(open_count(&cluster, &topic), code, "{exec}");
+    }
+    cluster.stop();
+}
+
 /// `timeout` moves the command to another process group.
 #[test]
 fn the_command_of_a_frozen_worker_is_killed() {

@@ -1,10 +1,5 @@
 //! The [`Rig`] trait, for operators that drive hardware.
 
-use std::{
-    pin::Pin,
-    task::{Context, Poll},
-};
-
 use arqon_sdk::{Cost, Event, Job, NewEvent, Pulse, Refusal, Replay, Replays, SilenceHook};
 
 use super::{AttemptError, JobError, handler::Handler};
@@ -140,34 +135,11 @@ impl<'a> RigJob<'a> {
     }
 }
 
-/// A handler in progress. Cancelling it confirms nothing about the hardware.
-pub(crate) struct Running<F>(Option<Pin<Box<F>>>);
-
-impl<F> Running<F> {
-    pub(crate) fn new(handler: F) -> Self {
-        Self(Some(Box::pin(handler)))
-    }
-}
-
-impl<F: Future> Future for Running<F> {
-    type Output = F::Output;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        self.0.as_mut().expect("only a drop takes it").as_mut().poll(context)
-    }
-}
-
-impl<F> Drop for Running<F> {
-    fn drop(&mut self) {
-        Pulse::cancel_handler(self.0.take());
-    }
-}
-
 pub(super) struct RigHandler<R>(pub(super) R);
 
 impl<R: Rig> Handler<Job> for RigHandler<R> {
     async fn handle(&self, job: &Job) -> Result<NewEvent, AttemptError> {
-        Running::new(self.0.run(RigJob(job))).await
+        self.0.run(RigJob(job)).await
     }
 
     fn when_ready(&self) -> impl Future<Output = ()> + Send {

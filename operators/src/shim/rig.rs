@@ -21,10 +21,7 @@ use super::{
     delivery::{Delivery, Stage},
     operator::{CallError, ShimOperator, Worker},
 };
-use crate::{
-    AttemptError, JobError, Operator, Rig, RigJob, RigKeys,
-    framework::{Running, outcome_of},
-};
+use crate::{AttemptError, JobError, Operator, Rig, RigJob, RigKeys, framework::outcome_of};
 
 /// With a hook, the time that an interrupted request has to end. Then it is cancelled, and the hook runs again.
 const GRACE_PERIOD: Duration = Duration::from_millis(500);
@@ -69,10 +66,10 @@ impl<W: Worker> Rig for ShimRig<W> {
         let has_hook = self.has_hook;
         let exchange = Exchange { operator, job: event.clone(), request, worst_case, has_hook };
         let (reply, replied) = oneshot::channel();
-        tokio::spawn(Running::new(async move {
+        tokio::spawn(async move {
             exchange.run(pulse, reply).await;
             drop(in_flight);
-        }));
+        });
         let (stage, outcome) = match replied.await.map_err(|_| job.interrupted("the request's task failed"))? {
             Ok(ended) => ended,
             Err(Interruption::OutOfTime) if !has_hook => {

@@ -81,9 +81,8 @@ def _is_repeatable(event: _core.Event) -> bool:
 class PulseBase:
     """What `Pulse` and `AsyncPulse` share.
 
-    Leaving the block normally confirms that the hardware is off. After an interruption or an exception, only a silence
-    hook confirms it. Without any hook, the block must switch off in a `finally` clause: `PulseInterrupted` then confirms
-    too, and any other exception leaves the pulse open.
+    A block that ends normally confirms that the hardware is off. After any exception, even `PulseInterrupted`, only a
+    silence hook does. With a hook, that also applies to a block that was interrupted and did not notice.
     """
 
     _pulse: _core.Pulse
@@ -160,6 +159,8 @@ class PulseBase:
         if isinstance(error, PulseInterrupted) and self.interrupted:
             # It may have replaced an error of the device.
             error = error.__cause__ or (None if error.__context__ is self._outer_error else error.__context__)
+            if error is None:
+                return self._pulse.interruption
         if error is not None:
             # The message may contain job data.
             return f"its handler raised {type(error).__name__}"

@@ -175,7 +175,7 @@ def test_failed_silence_confirms_no_stop(rig: Rig, caplog: pytest.LogCaptureFixt
 @pytest.mark.full
 def test_repeatable_job_fires_again_after_running_out_of_time(rig: Rig) -> None:
     def flash(job: JobMessage) -> object:
-        with job.fire(seconds=0.01 if job.attempt == 1 else 600) as pulse:
+        with job.fire(seconds=0.01 if job.attempt == 1 else 600, silence=lambda: None) as pulse:
             pulse.wait(TIMEOUT if job.attempt == 1 else 0)
         return {"attempt": job.attempt}
 

@@ -80,12 +80,22 @@ def interrupted_after_an_error(pulse: Pulse) -> None:
 
 
 @pytest.mark.parametrize("block", [interrupted, cannot_switch_off, interrupted_after_an_error])
-def test_without_a_hook_a_device_error_leaves_the_pulse_open(bench: Bench, block: Callable[[Pulse], None]) -> None:
+def test_without_a_hook_an_exception_leaves_the_pulse_open(bench: Bench, block: Callable[[Pulse], None]) -> None:
     job = bench.take()
     with pytest.raises(PulseInterrupted), job.fire(seconds=0.01) as pulse:
         block(pulse)
     job.ack()
-    assert bench.open_reasons() == ([] if block is interrupted else ["its handler raised OSError"])
+    [reason] = bench.open_reasons()
+    assert ("longer than the time" if block is interrupted else "its handler raised OSError") in reason
+    assert not bench.is_silent()
+
+
+def test_without_a_hook_a_block_that_handles_its_interruption_closes_the_pulse(bench: Bench) -> None:
+    job = bench.take()
+    with pytest.raises(PulseInterrupted), job.fire(seconds=0.01) as pulse, suppress(PulseInterrupted):
+        pulse.wait(TIMEOUT)
+    job.ack()
+    assert bench.open_reasons() == []
 
 
 def test_collected_pulse_stays_open(bench: Bench) -> None:

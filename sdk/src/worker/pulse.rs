@@ -2,7 +2,7 @@
 
 mod ending;
 
-use std::{cell::Cell, fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode, frame::Body};
 use tokio::{
@@ -16,11 +16,6 @@ use crate::{error::Error, interlock::Interlock, silence::SilenceHook};
 
 /// Redelivery delay when the leader does not pace the job itself.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-thread_local! {
-    /// Set during [`Pulse::cancel_handler`].
-    static IS_CANCELLING: Cell<bool> = const { Cell::new(false) };
-}
 
 /// What a pulse takes from its queue's budget.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -152,8 +147,7 @@ impl PulseSignal {
 /// | never started | [`Pulse::abandon`] |
 /// | may be on | [`Pulse::leave_open`] |
 ///
-/// Dropping it is like `leave_open` during a panic, if the gateway has a [`SilenceHook`], or if the queue had
-/// `require_silence` when it began. Otherwise it is like `confirm_silent`.
+/// Dropping it is like `leave_open`.
 pub struct Pulse {
     signal: PulseSignal,
     runtime: Handle,
@@ -191,11 +185,7 @@ impl Pulse {
             worker: pulse.signal.lease.gateway.worker.clone(),
             has_hook: hook.is_some(),
         };
-        let request = async {
-            let rig = ending.silencer.call(Body::Fire(fire.into())).await?;
-            ending.requires_silence = rig.require_silence.unwrap_or(true);
-            Ok::<_, Error>(rig)
-        };
+        let request = ending.silencer.call(Body::Fire(fire.into()));
         let rig = tokio::select! {
             rig = request => rig?,
             interruption = pulse.signal.interrupted() => return Err(refusal(interruption)),
@@ -295,14 +285,6 @@ impl Pulse {
         self.end = Some(End::Unconfirmed { reason, hook: Some(hook), has_failed });
     }
 
-    /// Drops an unfinished handler. A pulse that it owns is left open.
-    #[doc(hidden)]
-    pub fn cancel_handler<T>(handler: T) {
-        IS_CANCELLING.set(true);
-        drop(handler);
-        IS_CANCELLING.set(false);
-    }
-
     /// Ends a pulse that certainly never started the hardware, for example because the device could not be opened. It
     /// costs nothing, and the job may fire later.
     pub fn abandon(mut self) {
@@ -326,14 +308,10 @@ fn refusal(interruption: Interruption) -> Refusal {
 impl Drop for Pulse {
     fn drop(&mut self) {
         let Some(mut ending) = self.ending.take() else { return };
-        let is_unplanned = std::thread::panicking() || IS_CANCELLING.get();
-        let end = self.end.take().unwrap_or_else(|| match is_unplanned || ending.needs_confirmation() {
-            true => End::Unconfirmed {
-                reason: "its handler dropped it without confirmation".to_owned(),
-                hook: None,
-                has_failed: false,
-            },
-            false => End::Silent(None),
+        let end = self.end.take().unwrap_or_else(|| End::Unconfirmed {
+            reason: "its handler dropped it without confirmation".to_owned(),
+            hook: None,
+            has_failed: false,
         });
         ending.stop_watching();
         let mut state = self.signal.lease.state();

@@ -320,7 +320,7 @@ pub(super) async fn run_command(
     if let Some(pulse) = pulse {
         // A command that the hook has cut short may still exit with 0.
         interruption = interruption.or(pulse.interruption().filter(|_| args.silence.is_some()));
-        rig::end_pulse(pulse, exit, started.elapsed(), args);
+        rig::end_pulse(pulse, exit, started.elapsed());
     }
     match interruption {
         Some(Interruption::LeaseLost) => return Err(Failed::Lost),

@@ -26,12 +26,10 @@ pub(super) async fn interrupted(job: &Job, pulse: Option<&Pulse>) -> Interruptio
 }
 
 /// Ends the pulse of a command that ran for `time`.
-pub(super) fn end_pulse(pulse: Pulse, exit: Exit, time: Duration, args: &WorkArgs) {
-    // Without a hook, a command that handles SIGTERM switches the device off before it exits, with whatever code.
-    let has_cleaned_up = args.silence.is_none() && pulse.interruption().is_some();
+pub(super) fn end_pulse(pulse: Pulse, exit: Exit, time: Duration) {
     match exit {
         Exit::NotStarted => pulse.abandon(),
-        Exit::Code(code) if code == 0 || has_cleaned_up => pulse.finish(Cost { time, ..Cost::default() }),
+        Exit::Code(0) => pulse.finish(Cost { time, ..Cost::default() }),
         Exit::Code(code) => pulse.leave_open(format!("the command failed with exit code {code}")),
         Exit::Unclean(reason) => pulse.leave_open(reason),
     }

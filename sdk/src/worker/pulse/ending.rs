@@ -38,8 +38,6 @@ pub(super) struct Ending {
     pub(super) silencer: Arc<Silencer>,
     /// The worst case, until the application states what it has used.
     pub(super) cost: wire::Cost,
-    /// The queue's `require_silence` when the pulse began.
-    pub(super) requires_silence: bool,
     started: Instant,
     shared: Arc<Shared>,
     signal: PulseSignal,
@@ -59,7 +57,6 @@ impl Ending {
             number,
             silencer,
             cost: wire::Cost::default(),
-            requires_silence: true,
             started: Instant::now(),
             shared,
             signal,
@@ -83,11 +80,6 @@ impl Ending {
                 _ = signal.interrupted() => drop(silencer.run(&hook, || signal.holds_rig()).await),
             }
         }));
-    }
-
-    /// Whether a pulse that is merely dropped counts as unconfirmed.
-    pub(super) fn needs_confirmation(&self) -> bool {
-        self.requires_silence || self.silencer.hook().is_some()
     }
 
     pub(super) fn stop_watching(&mut self) {
