@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use arqon_proto::{PLAIN_TEXT_SCHEME, check_plain_text};
 use arqon_sdk::Client;
 use futures_util::future::BoxFuture;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -38,7 +39,7 @@ pub fn control_addresses(servers: &str, given: Option<&str>) -> Result<String, E
     let mut out = Vec::new();
     for server in servers.split(',').map(str::trim).filter(|server| !server.is_empty()) {
         let server = server.strip_prefix("tls://").unwrap_or(server);
-        if server.contains("://") {
+        if server.contains("://") && !server.starts_with(PLAIN_TEXT_SCHEME) {
             let reason = "a Shield has no control plane; pass a node's address to --server, or use --control";
             return Err(Error::invalid_argument(format!("{server}: {reason}")));
         }
@@ -93,8 +94,14 @@ impl Control {
 /// The control plane at `address`, with TLS when there is a `ca` to trust.
 ///
 /// # Errors
-/// The address or the certificate is invalid.
+/// The address or the certificate is invalid, or tokens would cross the network unencrypted without `tcp://`.
 pub fn endpoint(address: &str, ca: Option<&[u8]>) -> Result<Endpoint, Error> {
+    let plain = address.strip_prefix(PLAIN_TEXT_SCHEME);
+    if ca.is_none() && plain.is_none() {
+        check_plain_text(address)
+            .map_err(|reason| Error::invalid_argument(format!("the control connection {reason}")))?;
+    }
+    let address = plain.unwrap_or(address);
     let endpoint = match ca {
         // The connect timeout covers TCP only, and the kernel accepts connections for a frozen process.
         Some(ca) => Endpoint::from_shared(format!("https://{address}")).and_then(|endpoint| {
@@ -121,5 +128,13 @@ mod tests {
         for invalid in ["ws://a:7710", "a", "a:65535", "a:x"] {
             assert!(control_addresses(invalid, None).unwrap_err().to_string().contains(invalid), "{invalid}");
         }
+    }
+
+    #[test]
+    fn another_machine_needs_tls_unless_its_address_asks_for_plain_text() {
+        let endpoint_of = |server| endpoint(&control_addresses(server, None).unwrap(), None);
+        assert!(endpoint_of("bus1:7700").unwrap_err().to_string().contains("unencrypted"));
+        assert_eq!(endpoint_of("tcp://bus1:7700").unwrap().uri(), "http://bus1:7705/");
+        assert_eq!(endpoint_of("127.0.0.1:7700").unwrap().uri(), "http://127.0.0.1:7705/");
     }
 }

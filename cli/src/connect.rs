@@ -22,6 +22,8 @@ pub struct Connect {
     /// Comma-separated addresses of nodes (host:port) or Shields (ws://host:port) [env: ARQON_SERVER or ARQONBUS_URL]
     /// [default: 127.0.0.1:7700]
     ///
+    /// A node on another machine needs --ca, or the address tcp://host:port if it has no TLS.
+    ///
     /// The token is read from ARQON_TOKEN or ARQONBUS_TOKEN, or from a file.
     #[arg(long, value_name = "ADDRESS")]
     server: Option<String>,

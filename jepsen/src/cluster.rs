@@ -230,7 +230,7 @@ impl Cluster {
             });
         }
         let members = &nodes[..options.node_count as usize];
-        let server = members.iter().map(|node| node.client.as_str()).collect::<Vec<_>>().join(",");
+        let server = members.iter().map(|node| format!("tcp://{}", node.client)).collect::<Vec<_>>().join(",");
         let spares = numbers[options.node_count as usize..].to_vec();
         let token_key = dir.join("token.pem");
         Ok(Self {
@@ -258,7 +258,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Comma-separated client addresses of all nodes.
+    /// Comma-separated client addresses of all nodes. They allow plain text, because the nodes may be outside loopback.
     #[must_use]
     pub fn server(&self) -> &str {
         &self.server

@@ -108,6 +108,7 @@ pub use topics::settings::{UNCONFIRMED_HEADER, changes_settings};
 pub use transport::frame::{decode_frame, encode_frame, encode_frame_of, frame_client, frame_size};
 pub use transport::frame_buffer::FrameBuffer;
 pub use transport::gather::Gather;
+pub use transport::plain_text::{PLAIN_TEXT_SCHEME, check_plain_text, is_loopback_host};
 #[cfg(feature = "tls")]
 pub use transport::tls::{TlsError, TlsIdentity, TlsValidity, tls_client, tls_server};
 pub use transport::version::{CLIENT_VERSIONS, PEER_VERSIONS, VersionRange};

@@ -2,6 +2,8 @@
 
 use std::{fmt, time::Duration};
 
+use arqon_proto::PLAIN_TEXT_SCHEME;
+
 use crate::error::Error;
 
 /// How a [`crate::Client`] connects and retries. Start from [`Options::new`].
@@ -15,7 +17,7 @@ pub struct Options {
     pub token: String,
     /// Trusted CA certificates (PEM). If set, all broker connections use TLS, including those to discovered brokers,
     /// as do connections to `wss://` Shield addresses. A server's certificate must match the host in its address.
-    /// If `None`, TLS is off.
+    /// If `None`, TLS is off, and the client refuses brokers on other machines unless a server is `tcp://host:port`.
     pub ca: Option<Vec<u8>>,
     /// The application's name and version, shown in server logs and metrics.
     pub client_name: String,
@@ -60,8 +62,7 @@ impl Options {
     /// without [`Options::ca`].
     pub(crate) fn addresses(&self) -> Result<Vec<Address>, Error> {
         let mut out: Vec<Address> = Vec::new();
-        let parts = self.servers.iter().flat_map(|entry| entry.split(','));
-        for part in parts.map(str::trim).filter(|part| !part.is_empty()) {
+        for part in self.server_parts() {
             let address = Address::parse(part, self.ca.is_some())?;
             if !out.contains(&address) {
                 out.push(address);
@@ -74,6 +75,15 @@ impl Options {
             return Err(Error::invalid("servers", "mixes host:port with ws:// addresses"));
         }
         Ok(out)
+    }
+
+    /// Whether a server's address asks for plain text. That also applies to the brokers that the client discovers.
+    pub(crate) fn allows_plain_text(&self) -> bool {
+        self.server_parts().any(|part| part.starts_with(PLAIN_TEXT_SCHEME))
+    }
+
+    fn server_parts(&self) -> impl Iterator<Item = &str> {
+        self.servers.iter().flat_map(|entry| entry.split(',')).map(str::trim).filter(|part| !part.is_empty())
     }
 }
 
@@ -115,7 +125,7 @@ impl Address {
             let path = if path.is_empty() { "v1/ws" } else { path };
             return Ok(Self::WebSocket(format!("{scheme}://{host}/{path}")));
         }
-        if text.contains("://") && scheme != "tls" {
+        if text.contains("://") && !matches!(scheme, "tls" | "tcp") {
             return invalid("use host:port or ws://host:port/v1/ws");
         }
         if !has_port(rest) {

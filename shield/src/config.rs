@@ -70,7 +70,7 @@ pub struct Config {
     pub admin_tls: Option<bool>,
     /// Client addresses of brokers, `host:port`.
     pub servers: Vec<String>,
-    /// Allows addresses that are exposed to the network without TLS.
+    /// Allows addresses that are exposed to the network without TLS, and brokers on other machines without TLS.
     #[serde(default)]
     pub dev: bool,
     /// Client authentication.
@@ -376,7 +376,8 @@ impl Config {
 
     /// SDK options for a session's connection to the Spine.
     pub(crate) fn options(&self, token: &str, client: &str) -> arqon_sdk::Options {
-        let mut options = arqon_sdk::Options::new(self.servers.iter().cloned(), token);
+        let scheme = if self.dev { arqon_proto::PLAIN_TEXT_SCHEME } else { "" };
+        let mut options = arqon_sdk::Options::new(self.servers.iter().map(|server| format!("{scheme}{server}")), token);
         options.client_name = format!("arqon-shield ({client})");
         options.request_timeout = self.limits.request();
         options.attempt_timeout = self.limits.request();

@@ -21,7 +21,10 @@ impl Cluster {
         let to_error = |text: &str| Error(format!("{}: {text}", path.display()));
         let text = fs::read_to_string(&path).map_err(|error| to_error(&error.to_string()))?;
         let mut config: Table = toml::from_str(&text).map_err(|error| to_error(error.message()))?;
-        config.insert("servers".to_owned(), Value::Array(self.server.split(',').map(Value::from).collect()));
+        config.insert(
+            "servers".to_owned(),
+            Value::Array(self.members().map(|node| node.client.as_str().into()).collect()),
+        );
         // The nodes may be outside loopback without TLS.
         config.insert("dev".to_owned(), Value::Boolean(true));
         if self.ca.is_some() {

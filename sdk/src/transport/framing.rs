@@ -143,7 +143,8 @@ pub(crate) enum Purpose {
 /// Connects to `address` and shakes hands.
 ///
 /// # Errors
-/// `Error::Server` if the server rejects the client or is too old, else `Error::Unreachable`.
+/// `Error::Server` if the server rejects the client or is too old, `Error::Invalid` if the token would cross the
+/// network unencrypted, else `Error::Unreachable`.
 pub(crate) async fn dial(
     address: &Address,
     options: &Options,
@@ -155,6 +156,9 @@ pub(crate) async fn dial(
     let attempt = async {
         let (mut reader, mut writer) = match address {
             Address::Tcp(host) => {
+                if tls.is_none() && !options.allows_plain_text() {
+                    arqon_proto::check_plain_text(host).map_err(|reason| Error::invalid("servers", reason))?;
+                }
                 let (reader, writer) = open_halves(host, tls).await.map_err(unreachable)?;
                 (FrameReader::Tcp(reader, FrameBuffer::default()), FrameWriter::Tcp(writer, VecDeque::new()))
             }

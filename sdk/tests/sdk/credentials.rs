@@ -122,3 +122,13 @@ async fn a_revoked_token_is_not_tried_on_other_nodes_and_works_once_restored() {
     bus.state().revoking.clear();
     assert_eq!(publish().await.unwrap().offset, 0);
 }
+
+/// The refusal comes before the name is resolved.
+#[tokio::test]
+async fn the_token_is_not_sent_to_another_machine_without_tls() {
+    let error = Client::connect(Options::new(["bus1.invalid:7700"], "token")).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("write tcp://bus1.invalid:7700"), "{error}");
+
+    let bus = Bus::start(1).await;
+    Client::connect(Options::new([format!("tcp://{}", bus.address(0))], "token")).await.unwrap();
+}

@@ -55,7 +55,7 @@ impl Access {
     /// Client options with all broker addresses.
     #[must_use]
     pub fn options(&self) -> Options {
-        Options::new(self.servers.clone(), self.token.clone())
+        Options::new(self.servers.iter().map(|server| format!("tcp://{server}")), self.token.clone())
     }
 
     /// Returns a client that connects on first use.

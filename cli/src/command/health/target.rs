@@ -42,9 +42,7 @@ const OPERATOR: Keys =
 impl Target {
     /// Parses `--admin`. Without a scheme, TLS is used if a token would otherwise cross the network in plain text.
     pub fn of_address(address: &str, has_token: bool) -> Result<Self, String> {
-        let is_loopback = address.starts_with("localhost:")
-            || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-        let scheme = if has_token && !is_loopback { "https" } else { "http" };
+        let scheme = if has_token && arqon_proto::check_plain_text(address).is_err() { "https" } else { "http" };
         let text = if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") };
         match Url::parse(&text) {
             Ok(url) if ["http", "https"].contains(&url.scheme()) && url.path() == "/" && address.contains(':') => {

@@ -170,8 +170,7 @@ fn values(claim: &Value) -> Vec<&str> {
 /// Why the URL is rejected.
 pub fn check_provider_url(url: &str) -> Result<(), String> {
     let Ok(read) = url.parse::<Uri>() else { return Err(format!("{url:?} is not a URL")) };
-    let host = read.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback());
+    let is_local = crate::is_loopback_host(read.host().unwrap_or_default());
     let has_user = read.authority().is_some_and(|authority| authority.as_str().contains('@'));
     match read.scheme_str() {
         _ if has_user => Err(format!("{url:?} must not contain a user name")),
