@@ -1,6 +1,7 @@
 //! Which requests change something, and what their records say about them.
 //!
-//! A request's parameters are its protobuf fields, except those of type `bytes`: modules, payloads and secrets.
+//! A request's parameters are its protobuf fields, except those of type `bytes` (modules, payloads and secrets) and the
+//! values of headers, which may be credentials.
 
 use std::sync::OnceLock;
 
@@ -15,6 +16,7 @@ use self::Class::{Cancel, Ordinary, Repair, Stop};
 /// Limits of one text, in bytes, and of one list in the parameters.
 const TEXT_SIZE_MAX: usize = 2 << 10;
 const ITEM_COUNT_MAX: usize = 1_000;
+const HEADER_VALUE_FIELD: &str = "arqonbus.v1.JobHeader.value";
 
 /// How a change is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +191,8 @@ fn fields_of(message: &DynamicMessage) -> Value {
     for field in message.descriptor().fields() {
         let kind = field.kind();
         let is_scalar = !field.supports_presence() && !field.is_list() && kind != Kind::String;
-        if kind != Kind::Bytes && (is_scalar || message.has_field(&field)) {
+        let is_content = kind == Kind::Bytes || field.full_name() == HEADER_VALUE_FIELD;
+        if !is_content && (is_scalar || message.has_field(&field)) {
             fields.insert(field.name().to_owned(), value_of(&message.get_field(&field), &kind));
         }
     }
@@ -288,6 +291,15 @@ mod tests {
             assert_eq!(change.is_some(), is_change, "add {name} to `of_frame` or to UNRECORDED_FRAMES");
             assert!(change.is_none_or(|change| CHANGES.iter().any(|(name, ..)| *name == change.operation)), "{name}");
         }
+    }
+
+    #[test]
+    fn a_schedule_is_recorded_without_the_values_of_its_headers() {
+        let headers = vec![wire::JobHeader { name: "authorization".into(), value: "Bearer secret".into() }];
+        let change = Some(wire::change_schedule::Change::Set(wire::Schedule { headers, ..Default::default() }));
+        let request = wire::ChangeSchedule { name: "nightly".into(), change };
+        let change = Classifier::default().of_message("ChangeSchedule", &|| request.encode_to_vec()).unwrap();
+        assert_eq!(change.parameters["set"]["headers"], json!([{ "name": "authorization" }]));
     }
 
     #[test]
