@@ -6,8 +6,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use arqon_sdk::{OutputFile, warn_if_public};
+use rustix::fs::Mode;
 
 use crate::Failure;
+
+/// Keeps other users from reading any file or directory that this process or its children create from now on. For commands
+/// that store events, whose files are written by several layers and libraries.
+pub(crate) fn restrict_new_files() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}
 
 /// Writes a file that only its owner may read.
 pub(crate) fn write_secret(path: &Path, bytes: &[u8]) -> Result<(), Failure> {

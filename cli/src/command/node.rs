@@ -75,6 +75,7 @@ pub fn threads(args: &NodeArgs) -> Result<Option<usize>, Failure> {
 /// # Errors
 /// The configuration is invalid, the node cannot start, or one of its background tasks has died.
 pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
+    crate::files::restrict_new_files();
     let mut config = args.load()?;
     let NodeArgs { file: args, check, .. } = args;
     config.program = VERSION.to_owned();

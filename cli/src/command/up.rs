@@ -60,6 +60,7 @@ pub struct UpArgs {
 /// # Errors
 /// A process fails to start, or processes exit too often.
 pub async fn up(args: UpArgs) -> Result<(), Failure> {
+    crate::files::restrict_new_files();
     let node_count = args.nodes.or_else(|| Layout::existing_node_count(args.data.as_ref()?)).unwrap_or(3);
     if let (true, Some(data)) = (args.prepare, &args.data) {
         let layout = Layout::open(data, node_count, false)?;

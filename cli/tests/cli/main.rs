@@ -18,6 +18,7 @@ mod composing;
 mod consumer_groups;
 mod credentials;
 mod deletions;
+mod file_modes;
 mod frozen;
 mod job_ends;
 mod job_listing;

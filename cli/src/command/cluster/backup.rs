@@ -50,6 +50,7 @@ pub(crate) fn read_key(key_file: Option<PathBuf>) -> Result<Option<BackupKey>, F
 /// # Errors
 /// The target is in use, a partition is unavailable, or the control plane or the store failed.
 pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
+    crate::files::restrict_new_files();
     let mut stores = args.store.stores();
     stores.settings.kms_key_id = args.kms_key_id;
     let key = read_key(args.key_file)?;

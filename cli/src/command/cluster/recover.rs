@@ -38,6 +38,7 @@ pub struct RecoverArgs {
 /// # Errors
 /// The configuration or an argument is invalid, the node is running, the user did not confirm, or the disk failed.
 pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
+    crate::files::restrict_new_files();
     let path = args.config.display();
     let config = Config::load_as(&args.config, args.node).map_err(|error| Failure::failed(error).at(path))?;
     let recovery = UnsafeRecovery::plan(&config, args.lost.iter().copied().collect(), args.keep);

@@ -63,6 +63,7 @@ enum StaleChoice {
 /// # Errors
 /// The configuration or the backup is unusable, or the data directory or the new archive is in use.
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
+    crate::files::restrict_new_files();
     let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let key = super::backup::read_key(args.key_file)?;
     let before_ms = args.before.map_or(u64::MAX, since_epoch);

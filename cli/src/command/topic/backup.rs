@@ -46,6 +46,7 @@ fn parse_segment_size(text: &str) -> Result<u64, String> {
 /// # Errors
 /// The directory holds another backup or cannot be written, or the topic cannot be read.
 pub(crate) async fn backup(args: BackupArgs) -> Result<(), Failure> {
+    crate::files::restrict_new_files();
     let client = args.connect.client().await?;
     let options = BackupOptions { topic: args.topic.clone(), dir: args.out.clone(), segment_size: args.segment_size };
     let bars = Bars::new();
