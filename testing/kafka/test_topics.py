@@ -54,21 +54,13 @@ def test_a_topic_is_created_altered_grown_and_deleted(kafka, name):
         ("max.decompressed.message.bytes", "1000"),
         ("compression.lz4.level", "18"),
         ("retention.ms", "soon"),
+        ("segment.ms", "-1"),
         ("no.such.setting", "1"),
     ],
 )
 def test_a_setting_that_cannot_be_honoured_is_refused(kafka, name, key, value):
     with refused("INVALID_CONFIG", key):
         kafka.create(name, config={key: value})
-
-
-def test_an_invalid_value_that_only_tunes_files_is_ignored(kafka, name):
-    kafka.create(
-        name, config={"segment.bytes": "2147483648", "segment.ms": "5", "message.timestamp.type": "createtime"}
-    )
-    alter(kafka, name, {"segment.ms": "-1", "retention.ms": "3600000"})
-    expected = {"segment.ms": "5", "retention.ms": "3600000", "message.timestamp.type": "CreateTime"}
-    assert expected.items() <= settings_of(kafka, name).items()
 
 
 def test_an_invalid_name_or_replication_factor_is_refused(kafka, name):
