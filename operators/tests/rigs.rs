@@ -282,7 +282,7 @@ async fn a_dropped_pulse_stays_open() {
     let job = next(&mut gateway).await;
     drop(job.fire(JOULE, false).await.unwrap());
     job.finish(NewEvent::new("{}")).await.unwrap();
-    until("the rig is released", async || lab.rig().await.holder.is_none()).await;
+    until("the gateway reports", async || lab.rig().await.holder.is_none_or(|holder| !holder.firing)).await;
     assert_eq!(lab.rig().await.open.len(), 1);
 }
 

@@ -220,7 +220,7 @@ struct Unplugged;
 
 impl Rig for Unplugged {
     async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
-        drop(job.fire(Cost { joules: 2.0, ..Cost::default() }).await?);
+        job.fire(Cost { joules: 2.0, ..Cost::default() }).await?.confirm_silent();
         Err(job.interrupted("the cable came off"))
     }
 }
