@@ -133,8 +133,9 @@ impl From<wire::TopicDescription> for TopicSettings {
             key_rate,
             fair: fair.then_some(true),
             large_payloads: large_payloads.then_some(true),
-            require_silence: require_silence.then_some(true),
-            require_idempotence: require_idempotence.then_some(true),
+            // Their default depends on the cluster format, so a rig states both.
+            require_silence: config.exclusive.then_some(require_silence),
+            require_idempotence: config.exclusive.then_some(require_idempotence),
             job_ids: (job_ids > 0).then_some(job_ids),
         };
         let strict_retention = (!strict_retention).then_some(false);

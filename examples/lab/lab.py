@@ -32,7 +32,6 @@ def set_up(lab: Lab, device: str) -> list[int]:
     for topic in ("input.assets", "input.audio", "genesis.jobs"):
         lab.arqon("topic", "create", topic)
     lab.arqon("topic", "create", "nvm.jobs", "--exclusive")
-    lab.arqon("queue", "set", "nvm.jobs", "--require-silence", "--require-idempotence")
     lab.arqon("topic", "create", "bowlnet.jobs", "--results", "bowlnet.features")
     lab.arqon("queue", "budget", "nvm.jobs", "--runs", str(SOUND_COUNT))
     lab.arqon("circuit", "apply", "-f", EXAMPLES / "circuits/assets.yaml", "-f", EXAMPLES / "lab/sound.yaml")

@@ -83,4 +83,5 @@ features! {
     19  PartitionRecovery  "Recovery of one partition from its surviving replica."
     19  JobIdCounts        "The queue setting `job_ids`."
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
+    20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
 }

@@ -35,7 +35,6 @@ spec:
   retention: 7d
   exclusive: true
   budget: {runs: 1000, joules: 500, seconds: 2h}
-  queue: {require_silence: true, require_idempotence: true}
   schemas: [{name: arqonbus.nvm.job.v1, file: ../../operators/nvm/job.schema.json}]
 ---
 apiVersion: arqonbus/v1

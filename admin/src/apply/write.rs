@@ -38,6 +38,7 @@ pub fn topic(topic: &Topic) -> Fields {
     let count = |count: u32| (count > 0).then(|| count.to_string());
     let per_period = |rate: wire::Rate| (rate.count > 0).then(|| format_rate(rate));
     let switch = |is_on: bool| is_on.then(|| true.to_string());
+    let safeguard = |is_on: bool| (is_on || config.exclusive).then(|| is_on.to_string());
     let is_jobs = is(config, TopicClass::Jobs);
     let codec = arqon_proto::Compression::of_setting(config.compression);
     let limit = |limit: Option<u64>| limit.filter(|limit| *limit != UNLIMITED);
@@ -73,8 +74,8 @@ pub fn topic(topic: &Topic) -> Fields {
         ("queue.key_rate", key_rate.and_then(per_period)),
         ("queue.fair", fair.and_then(switch)),
         ("queue.large_payloads", large_payloads.and_then(switch)),
-        ("queue.require_silence", require_silence.and_then(switch)),
-        ("queue.require_idempotence", require_idempotence.and_then(switch)),
+        ("queue.require_silence", require_silence.and_then(safeguard)),
+        ("queue.require_idempotence", require_idempotence.and_then(safeguard)),
         ("queue.job_ids", job_ids.and_then(count)),
     ]);
     fields.extend(kafka::beyond_native(config).into_iter().map(|(name, value)| (format!("kafka.{name}"), value)));

@@ -156,6 +156,7 @@ fn an_export_recreates_the_tenant_on_an_empty_cluster() {
         ("Topic", "a.jobs", "{partitions: 2, retention: 36h, retention_bytes: 10GB, unworked_jobs: drop}"),
         ("Topic", "a.jobs.dead", "{retention: 90d}"),
         ("Topic", "rig.jobs", "{exclusive: true, results: rig.features, budget: {runs: 10, joules: 0.5}}"),
+        ("Topic", "lamp.jobs", "{exclusive: true, queue: {require_silence: false}}"),
         ("Topic", "Input", "{}"),
         ("PolicyBinding", "a.*", "{policy: storage}"),
         ("PolicyBinding", "a.*", "{policy: storage, shadow: true}"),
@@ -171,9 +172,12 @@ fn an_export_recreates_the_tenant_on_an_empty_cluster() {
     succeed(&mut site.arqon("export out"), b"");
     let exported = files(&site.path("out"));
     let text = |path: &str| String::from_utf8(exported[Path::new(path)].clone()).unwrap();
-    assert_eq!(exported.len(), 12, "{:?}", exported.keys());
+    assert_eq!(exported.len(), 13, "{:?}", exported.keys());
     assert!(text("topics/a.jobs.yaml").contains("retention: 1d 12h\n  retention_bytes: 10GB\n"));
     assert!(text("topics/rig.jobs.yaml").contains("budget:\n    runs: 10\n    joules: 0.5\n"));
+    assert!(text("topics/lamp.jobs.yaml").contains("require_silence: false\n    require_idempotence: true\n"));
+    let status = succeed(&mut site.arqon("cluster status"), b"");
+    assert!(status.contains("the rig lamp.jobs lacks a safeguard") && !status.contains("rig.jobs"), "{status}");
     assert_eq!(exported[Path::new("policies/storage.wasm")], MODULE);
     assert!(succeed(&mut site.arqon("apply -f out --prune"), b"").ends_with("no changes\n"));
 

@@ -27,7 +27,6 @@ fn a_silent_rig_stays_stopped_for_a_standby_of_another_type() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     text(&cluster, "topic create bench.jobs --exclusive", "");
-    text(&cluster, "queue set bench.jobs --require-idempotence", "");
     text(&cluster, "publish bench.jobs", "first\nsecond\n");
     text(&cluster, "work bench.jobs --group g --operator-type lamp --limit 1 --exec cat", "");
     stop_until_silent(&cluster, &cluster.text("server"), "lamp");

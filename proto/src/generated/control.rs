@@ -4185,6 +4185,8 @@ pub struct ClusterStatusResponse {
     pub problems: ::core::option::Option<ProblemList>,
     #[prost(message, optional, tag = "63")]
     pub time_doubt: ::core::option::Option<TimeDoubt>,
+    #[prost(string, repeated, tag = "64")]
+    pub unguarded_rigs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProblemList {

@@ -93,10 +93,10 @@ def test_every_queue_setting_can_be_set_and_read(jobs: str, call: Any) -> None:
     call("configure_queue", jobs, **change)
     assert dataclasses.asdict(call("queue_settings", jobs)) == change
     rig = call("create_topic", f"rig-{jobs}", exclusive=True).name
-    call("configure_queue", rig, require_silence=True)
-    assert call("queue_settings", rig).require_silence
-    call("configure_queue", rig, require_idempotence=True)
-    assert call("queue_settings", rig).require_idempotence
+    for name in "require_silence", "require_idempotence":
+        assert getattr(call("queue_settings", rig), name)
+        call("configure_queue", rig, **{name: False})
+        assert not getattr(call("queue_settings", rig), name)
 
 
 def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: Any) -> None:

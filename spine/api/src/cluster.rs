@@ -109,6 +109,12 @@ impl ClusterApi {
             }),
             problems: None,
             time_doubt: self.reports.health.clock.doubt(),
+            unguarded_rigs: (published.state.topics_of(&session.tenant))
+                .filter(|topic| {
+                    topic.config.exclusive && !(topic.queue.require_silence && topic.queue.require_idempotence)
+                })
+                .map(|topic| topic.config.name.clone())
+                .collect(),
         };
         Ok(wire::ClusterStatusResponse { problems: Some(cluster_problems(&status, &reports)), ..status })
     }

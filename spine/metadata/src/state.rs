@@ -573,6 +573,7 @@ impl MetadataState {
         let partitions = self.place_partitions(config.partitions as usize, config.replication);
         let tenant = config.tenant.clone();
         let name = config.name.clone();
+        let is_guarded = config.exclusive && self.format() >= Feature::RigSafeguards.format();
         let topic = Arc::new(Topic {
             id: self.next_topic,
             schemas: None,
@@ -586,7 +587,11 @@ impl MetadataState {
                 0
             },
             config: Arc::new(config),
-            queue: wire::QueueSettings::default(),
+            queue: wire::QueueSettings {
+                require_silence: is_guarded,
+                require_idempotence: is_guarded,
+                ..Default::default()
+            },
             schedules: Arc::default(),
             growth: None,
             restore_hold: false,

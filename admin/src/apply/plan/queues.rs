@@ -23,7 +23,9 @@ impl Planner<'_> {
             require_idempotence: change.require_idempotence.or(current.require_idempotence),
             job_ids: change.job_ids.or(current.job_ids),
         };
-        let fields = |queue| write::topic(&Topic { queue, ..Topic::default() });
+        let exclusive = self.files.objects.topics.get(name).is_some_and(|topic| topic.config.exclusive);
+        let config = wire::TopicConfig { exclusive, ..Default::default() };
+        let fields = |queue| write::topic(&Topic { config: config.clone(), queue, ..Topic::default() });
         let action = Action::ConfigureQueue(wire::ConfigureQueue { topic: name.to_owned(), change: Some(change) });
         self.push_if_changed(Step::new(Id::new(Kind::Topic, name), action, Some(fields(current)), fields(after)))
     }

@@ -100,6 +100,11 @@ fn print(status: &wire::ClusterStatusResponse) -> Result<(), Failure> {
             arqon_admin::format_time(hold.backup_time_ms)
         ))?;
     }
+    for rig in &status.unguarded_rigs {
+        output::line(format_args!(
+            "the rig {rig} lacks a safeguard; `arqon queue set {rig} --require-silence --require-idempotence` sets both"
+        ))?;
+    }
     print_changes(status)
 }
 
@@ -224,6 +229,7 @@ fn cluster_document(status: &wire::ClusterStatusResponse) -> Value {
         "rebalance": status.rebalance.as_ref().map(rebalance::status_document),
         "unbalanced": status.unbalanced,
         "zone_risks": status.zone_risks,
+        "unguarded_rigs": status.unguarded_rigs,
         "unsafe_recoveries": status.unsafe_recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "moves": status.moves.iter().map(change).collect::<Vec<_>>(),
     })

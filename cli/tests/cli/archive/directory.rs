@@ -131,6 +131,7 @@ fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     let results = text(&cluster, "consume rig.results --from earliest --limit 2", "");
     assert!(results.starts_with("fired\n") && results.contains("EFFECT_UNKNOWN"), "{results}");
     text(&cluster, "publish rig.jobs", "new\n");
+    text(&cluster, "queue acknowledge rig.jobs --reason off", "");
     text(&cluster, "queue resume rig.jobs", "");
     assert_eq!(one(&cluster, "work rig.jobs --group g --limit 1 --exec cat")["offset"], 2);
     cluster.stop();
