@@ -2,10 +2,11 @@
 
 use std::{
     convert::Infallible,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll},
 };
 
+use antidote::Mutex;
 use bytes::Bytes;
 use tokio::time::Instant;
 
