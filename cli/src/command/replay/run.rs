@@ -23,6 +23,9 @@ pub struct RunArgs {
     /// Replay on this operator instead, by type or ID, e.g. genesis@3
     #[arg(long, value_name = "NAME[@VERSION]")]
     operator: Option<String>,
+    /// Allow external side effects, such as email, payments or hardware, whatever the manifest says
+    #[arg(long)]
+    allow_effects: bool,
     /// Skip the confirmation prompt when the manifest allows external side effects
     #[arg(long)]
     yes: bool,
@@ -57,9 +60,10 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
         let (name, version) = resolve_operator(&operator, &list_operators(&mut *args.connect.control().await?).await?)?;
         manifest.operator = format!("{name}@{version}");
     }
-    if manifest.allow_effects {
-        confirm_effects(&manifest, args.yes)?;
+    if manifest.allow_effects && !args.allow_effects && !args.yes {
+        confirm_effects(&manifest)?;
     }
+    manifest.allow_effects |= args.allow_effects;
     let rules_origin = format!("the rules of {}", path.display());
     let options =
         DiffOptions { rules: manifest.rules.clone(), rules_origin, group: manifest.group.clone(), score: None };
@@ -113,12 +117,10 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
     }
 }
 
-fn confirm_effects(manifest: &Manifest, is_confirmed: bool) -> Result<(), Failure> {
+fn confirm_effects(manifest: &Manifest) -> Result<(), Failure> {
     let message = format!("the manifest allows workers of {} to cause external side effects", manifest.operator);
-    // Without a terminal there is no prompt, so that scripts keep working.
-    if is_confirmed || !std::io::stdin().is_terminal() {
-        eprintln!("arqon: {message}");
-        return Ok(());
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::usage(format!("{message}; pass --allow-effects to repeat them")));
     }
     confirm::confirm(&format!("{message}."))
 }
