@@ -87,7 +87,8 @@ pub async fn run_batches<O: BatchOperator>(
     operator: O,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let queue = SdkQueue::new(client, &mut registration, &options, batching, operator.replays())?;
+    let queue =
+        SdkQueue::new(client, &mut registration, &options, batching, operator.replays(), operator.replay_safe())?;
     run_on(SdkBus::new(client), queue, registration, options, BatchHandler(operator), shutdown).await
 }
 
@@ -114,7 +115,8 @@ pub(crate) async fn run_rig_in_group<R: Rig>(
     rig: R,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let mut queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays())?;
+    let mut queue =
+        SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays(), rig.replay_safe())?;
     queue.is_group_named = is_group_named;
     client.watch_stops(&options.jobs_topic, &registration.operator_id, &registration.instance).await?;
     let _hook = queue.set_silence_hook(rig.silence_hook()).await?;
@@ -130,7 +132,14 @@ pub(crate) async fn run_in_group<O: Operator>(
     operator: O,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let mut queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, operator.replays())?;
+    let mut queue = SdkQueue::new(
+        client,
+        &mut registration,
+        &options,
+        Batching::SINGLE,
+        operator.replays(),
+        operator.replay_safe(),
+    )?;
     queue.is_group_named = is_group_named;
     run_on(SdkBus::new(client), queue, registration, options, operator, shutdown).await
 }

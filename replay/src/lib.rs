@@ -54,6 +54,7 @@ pub use operator::{list_operators, live_versions, resolve_operator, split_operat
 pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
 pub(crate) use promote::{check_replay, evidence_caveats, list_promotions, replaced_versions};
 pub use results::publish_times;
+pub use safety::check_replay_safety;
 pub(crate) use score::{Expected, ids_of, read_table};
 pub use score::{Scorer, ScorerError, Scoring};
 pub use skipped::{Skipped, skipped_jobs};

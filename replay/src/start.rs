@@ -128,7 +128,7 @@ fn other_version(known: &[wire::OperatorStatus], operator_type: &str, version: &
 /// Starts the replay and then its baseline, and passes each to `started`.
 ///
 /// # Errors
-/// The control plane rejects a request, or `started` fails.
+/// A task has not declared `replay_safe`, the control plane rejects a request, or `started` fails.
 pub async fn start<E: std::convert::From<Error>>(
     connect: &dyn Connector,
     request: wire::StartReplayRequest,
@@ -137,10 +137,9 @@ pub async fn start<E: std::convert::From<Error>>(
     progress: ProgressFn<'_>,
 ) -> Result<Vec<Replay>, E> {
     let from = request.from.and_then(|from| from.at);
-    if let Some(spec) = request.spec.as_ref().filter(|spec| !spec.effects) {
+    if let Some(spec) = &request.spec {
         let operators = list_operators(&mut connect.control().await?).await?;
-        let warning = crate::safety::warning(&operators, &[(&spec.operator_type, &spec.version)]);
-        warning.into_iter().for_each(|warning| progress(Progress::Warning(warning)));
+        crate::check_replay_safety(&operators, spec, baseline.as_deref())?;
     }
     let replay = start_one(connect, request, progress).await?;
     started(&replay)?;

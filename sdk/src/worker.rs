@@ -20,6 +20,7 @@ mod orphans;
 mod pace;
 mod poller;
 pub(crate) mod pulse;
+mod replay_safety;
 pub(crate) mod reporter;
 mod result_queue;
 mod result_writer;

@@ -37,6 +37,10 @@ impl Operator for NoopOperator {
     fn replays(&self) -> Replays {
         self.replays
     }
+
+    fn replay_safe(&self) -> bool {
+        true
+    }
 }
 
 /// A running worker.

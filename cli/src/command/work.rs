@@ -266,6 +266,8 @@ async fn worker(
         parallelism: (usize::from(args.parallelism) * args.batch_size())
             .min(usize::try_from(limit).unwrap_or(usize::MAX)),
         lease: args.lease,
+        // `operator::replay_refusal` decides, and its error names the flag.
+        replay_safe: true,
         ..WorkerOptions::default()
     };
     if let Some((operator_id, presence)) = operator {

@@ -108,6 +108,7 @@ pub(super) async fn start(call: Call) -> Result<Reply, Error> {
         effects: call.flag("allow_effects")?,
         ..Default::default()
     };
+    arqon_replay::check_replay_safety(&operators, &spec, call.get("baseline"))?;
     let from = call.parse("from", parse_point)?;
     let to = call.parse("to", parse_point)?;
     let request = wire::StartReplayRequest { spec: Some(spec), from: from.map(Into::into), to: to.map(Into::into) };

@@ -94,6 +94,10 @@ async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 }
 
 impl Rig for BowlNet {
+    fn replay_safe(&self) -> bool {
+        true
+    }
+
     async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
         let Job { source, bowls, input_simulated, input_flags } = Job::parse(job.event(), &self.network)?;
         let mut result = JobResult { simulated: input_simulated, ..JobResult::default() };

@@ -138,6 +138,10 @@ impl<R: Rig> Rig for Configured<R> {
         self.replays
     }
 
+    fn replay_safe(&self) -> bool {
+        self.rig.replay_safe()
+    }
+
     fn silence_hook(&self) -> Option<SilenceHook> {
         self.rig.silence_hook()
     }

@@ -93,6 +93,10 @@ pub struct Helios {
 }
 
 impl Rig for Helios {
+    fn replay_safe(&self) -> bool {
+        true
+    }
+
     async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
         let event = job.event();
         let started = Instant::now();

@@ -106,5 +106,6 @@ def main() -> None:
         job_schema=HERE / "job.schema.json",
         settings_schema=SETTINGS,
         exclusive=True,
+        replay_safe=True,
         description=__doc__,
     )

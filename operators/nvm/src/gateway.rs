@@ -85,6 +85,10 @@ async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 }
 
 impl Rig for Gateway {
+    fn replay_safe(&self) -> bool {
+        true
+    }
+
     async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
         let Job { input, limits } = Job::read(job.event(), &self.artifacts).await?;
         let device = match &input {

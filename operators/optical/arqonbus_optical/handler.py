@@ -230,6 +230,7 @@ def main() -> None:
         settings_schema=SETTINGS,
         hardware_profile="optical",
         exclusive=True,
+        replay_safe=True,
         description=__doc__,
         program="optical-operator",
         defaults=DEFAULTS,

@@ -97,4 +97,6 @@ def create_handler(config: daemon.Config) -> daemon.Handler:
 
 def main() -> None:
     job_schema = Path(__file__).with_name("job.schema.json")
-    daemon.main("qml", create_handler, job_schema=job_schema, settings_schema=SETTINGS, description=__doc__)
+    daemon.main(
+        "qml", create_handler, job_schema=job_schema, settings_schema=SETTINGS, replay_safe=True, description=__doc__
+    )

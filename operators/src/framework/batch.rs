@@ -50,6 +50,11 @@ pub trait BatchOperator: Send + Sync + 'static {
     fn replays(&self) -> Replays {
         Replays::No
     }
+
+    /// See [`crate::Operator::replay_safe`].
+    fn replay_safe(&self) -> bool {
+        false
+    }
 }
 
 /// How batches are formed.

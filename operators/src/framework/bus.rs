@@ -152,6 +152,7 @@ impl SdkQueue {
         options: &RunOptions,
         batching: Batching,
         replays: Replays,
+        replay_safe: bool,
     ) -> Result<Self, ConfigError> {
         options.check()?;
         if registration.instance.is_empty() {
@@ -163,6 +164,7 @@ impl SdkQueue {
             operator_id: Some(registration.operator_id.clone()),
             parallelism: batching.job_count(options.parallelism)? as usize,
             lease: options.lease,
+            replay_safe,
             ..WorkerOptions::default()
         };
         Ok(Self {

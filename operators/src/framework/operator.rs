@@ -50,8 +50,14 @@ pub trait Operator: Send + Sync + 'static {
         Replays::No
     }
 
-    /// Like [`Operator::run`], for a replay job. It must have no external side effects unless the replay allows them
-    /// ([`Replay::effects`]). By default the job is handled like a live job.
+    /// Whether a replay job has no external side effects, such as email or payments, unless its replay allows them. By
+    /// default it may have some, so the jobs of a replay without `--allow-effects` fail without reaching the operator.
+    fn replay_safe(&self) -> bool {
+        false
+    }
+
+    /// Like [`Operator::run`], for a replay job. A [replay-safe](Operator::replay_safe) operator must have no external
+    /// side effects unless [`Replay::effects`] is set. By default the job is handled like a live job.
     ///
     /// # Errors
     /// As [`Operator::run`].

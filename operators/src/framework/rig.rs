@@ -33,11 +33,15 @@ use crate::json;
 ///             None => Ok(NewEvent::new("{}").calibration("2026-12")),
 ///         }
 ///     }
+///
+///     fn replay_safe(&self) -> bool {
+///         true
+///     }
 /// }
 /// ```
 pub trait Rig: Send + Sync + 'static {
     /// Produces the result of `job`, as [`crate::Operator::run`] does. It must call [`RigJob::fire`] before it starts the
-    /// hardware, and use a simulation instead unless the job [has effects](RigJob::has_effects).
+    /// hardware. A [replay-safe](Rig::replay_safe) rig uses a simulation unless the job [has effects](RigJob::has_effects).
     ///
     /// # Errors
     /// The job failed, should be retried, or waits.
@@ -46,6 +50,12 @@ pub trait Rig: Send + Sync + 'static {
     /// Whether this version also takes replay jobs. By default it takes none.
     fn replays(&self) -> Replays {
         Replays::No
+    }
+
+    /// Whether it leaves the hardware alone, and has no other side effects, unless the job
+    /// [has effects](RigJob::has_effects). By default it gets no other job; see [`crate::Operator::replay_safe`].
+    fn replay_safe(&self) -> bool {
+        false
     }
 
     /// The hook that switches the device off when a pulse is interrupted or open, also a predecessor's. It needs an

@@ -371,6 +371,11 @@ impl<W: Worker> Operator for ShimOperator<W> {
         self.replays
     }
 
+    /// `check_effects` decides, and its error names the configuration key.
+    fn replay_safe(&self) -> bool {
+        true
+    }
+
     async fn dispatch(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<NewEvent, AttemptError> {
         replay.map_or(Ok(()), |replay| self.check_effects(replay))?;
         self.forward(job, attempt, replay).await

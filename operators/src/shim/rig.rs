@@ -89,6 +89,10 @@ impl<W: Worker> Rig for ShimRig<W> {
         self.operator.replays()
     }
 
+    fn replay_safe(&self) -> bool {
+        self.operator.replay_safe()
+    }
+
     fn silence_hook(&self) -> Option<SilenceHook> {
         let operator = self.has_hook.then(|| self.operator.clone())?;
         Some(SilenceHook::new(move || {

@@ -11,7 +11,7 @@ use super::{
     Figures, VersionName,
     results::{JobResult, Span, keep_newest, spans},
 };
-use crate::{Replay, listed_operators};
+use crate::{Replay, listed_operators, safety};
 
 /// Past jobs that a load test runs unless it is given a count.
 const JOB_COUNT_DEFAULT: u64 = 1_000;
@@ -54,7 +54,8 @@ pub enum WorkerSearch {
 /// Checks that a worker of `operator` is running, and finds its queue unless `topic` names it.
 ///
 /// # Errors
-/// The control plane is unreachable or rejects a request, the type is stopped, or the workers serve several queues.
+/// The control plane is unreachable or rejects a request, the type is stopped, the workers serve several queues, or
+/// they are a Python task that has not declared `replay_safe`.
 pub async fn find_queue(
     control: &mut Control,
     operator: &VersionName,
@@ -73,6 +74,7 @@ pub async fn find_queue(
     if !live.any(|one| one.operator_type == operator_type && one.version == version) {
         return Ok(WorkerSearch::Missing(format!("no worker of {operator} is running{}", listed_operators(&known))));
     }
+    safety::require_declared(&known, &[(operator_type.as_str(), version.as_str())], "")?;
     if let Some(topic) = topic {
         return Ok(WorkerSearch::Found(topic.to_owned()));
     }

@@ -17,7 +17,7 @@ const REGISTRATION_LAG: Duration = Duration::from_millis(500);
 /// An empty `name` is generated. `rate` is in jobs per second at each step; 0 means no limit.
 ///
 /// # Errors
-/// A step has no version, or the control plane rejects the request.
+/// A step has no version or has not declared `replay_safe`, or the control plane rejects the request.
 pub async fn start(
     connect: &dyn Connector,
     plan: &Plan,
@@ -40,16 +40,23 @@ pub async fn start(
         pipeline: serde_json::to_string(plan).map_err(Error::failed)?,
         ..Default::default()
     };
+    check_declarations(connect, plan).await?;
     let mut control = connect.control().await?;
-    let run = Vec::from_iter(plan.steps.keys().filter_map(|topic| plan.runs_on(topic)));
-    let warning = safety::warning(&list_operators(&mut control).await?, &run);
-    warning.into_iter().for_each(|warning| progress(Progress::Warning(warning)));
     let request = control.request(wire::StartReplayRequest { spec: Some(spec), ..Default::default() });
     let replay = Replay::from(control.client().start_replay(request).await?.into_inner());
     for line in plan.lines().into_iter().chain(missing) {
         progress(Progress::Notice(line));
     }
     Ok(replay)
+}
+
+/// # Errors
+/// The plan or its baseline runs a Python task that has not declared `replay_safe`, or the control plane is unreachable.
+pub async fn check_declarations(connect: &dyn Connector, plan: &Plan) -> Result<(), Error> {
+    let runs = plan.runs();
+    let versions = Vec::from_iter(runs.iter().map(|(_, it)| (it.name.as_str(), it.version.as_str())));
+    let operators = list_operators(&mut connect.control().await?).await?;
+    safety::require_declared(&operators, &versions, ", or keep a step's results with --recorded STEP")
 }
 
 /// What the replay is listed under: the app, or else the first step with a new version, or else the first that runs.

@@ -178,6 +178,7 @@ class Client:
         parallelism: int = 4,
         lease: float | None = None,
         replays: str = "no",
+        replay_safe: bool = False,
         keeps_slots: bool = False,
         instance: str | None = None,
         labels: Sequence[str] = (),

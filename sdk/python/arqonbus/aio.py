@@ -496,6 +496,7 @@ class AsyncBusClient(
         name: str | None = None,
         operator_id: str | None = None,
         replays: Literal["no", "also", "only"] = "no",
+        replay_safe: bool = False,
         labels: Sequence[str] = (),
         silence: SilenceHook | None = None,
     ) -> AsyncWorker:
@@ -509,6 +510,7 @@ class AsyncBusClient(
             name=name,
             operator_id=operator_id,
             replays=replays,
+            replay_safe=replay_safe,
             instance=self._operator.instance_of(operator_id),
             operator_limits=self._operator.limits_of(operator_id),
             labels=labels_of(labels),

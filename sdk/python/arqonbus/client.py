@@ -371,6 +371,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         name: str | None = None,
         operator_id: str | None = None,
         replays: Literal["no", "also", "only"] = "no",
+        replay_safe: bool = False,
         labels: Sequence[str] = (),
         silence: SilenceHook | None = None,
     ) -> Worker:
@@ -381,7 +382,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         `operator_id`, as does `Job.fire`. To confirm emergency stops, register it with this client and omit `name`.
 
         A job that needs labels goes only to a worker that has them all in `labels`. For `silence`, which needs an
-        exclusive queue and `operator_id`, see `SubscribeOptions`.
+        exclusive queue and `operator_id`, and for `replay_safe`, see `SubscribeOptions`.
         """
         require_effects("take jobs", self)
         opened = self._core.worker(
@@ -392,6 +393,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
             name=name,
             operator_id=operator_id,
             replays=replays,
+            replay_safe=replay_safe,
             instance=self._operator.instance_of(operator_id),
             operator_limits=self._operator.limits_of(operator_id),
             labels=labels_of(labels),

@@ -208,11 +208,13 @@ def run(
     job_schema: Path | Mapping[str, Any],
     hardware_profile: str = "cpu",
     exclusive: bool = False,
+    replay_safe: bool = False,
 ) -> None:
     """Processes jobs until a signal stops it. Prints `{"ready": true, ...}` when it first takes jobs.
 
     `handler` gets only jobs that fit `job_schema`, with its defaults filled in. If it raises `Invalid`, the job fails
     with that message. A dict that it returns gets the `job_id`. With `exclusive`, any other queue is refused.
+    `replay_safe` declares that `handler` has no external side effects unless `job.has_effects`.
     """
     keys, operator_type, topic = config.common, config.operator_type, config.jobs_topic
     operator_id, schema = keys.get("operator_id", operator_type), f"arqonbus.{operator_type}"
@@ -236,6 +238,8 @@ def run(
         "lease": keys["lease_ms"] / 1_000,
         "replays": keys["replays"],
     }
+    if replay_safe:
+        subscription["replay_safe"] = True
     if silence := getattr(handler, "silence", None):
         subscription["silence"] = silence
     handler = _checked(handler, Schema(job_schema))
@@ -305,6 +309,7 @@ def main(
     settings_schema: Mapping[str, Any] | None = None,
     hardware_profile: str = "cpu",
     exclusive: bool = False,
+    replay_safe: bool = False,
     description: str | None = None,
     program: str | None = None,
     defaults: Mapping[str, str] | None = None,
@@ -327,6 +332,13 @@ def main(
         handler = create_handler(config)
         if arguments.self_test:
             sys.exit(0 if _self_test(handler) else 1)
-        run(config, handler, job_schema=job_schema, hardware_profile=hardware_profile, exclusive=exclusive)
+        run(
+            config,
+            handler,
+            job_schema=job_schema,
+            hardware_profile=hardware_profile,
+            exclusive=exclusive,
+            replay_safe=replay_safe,
+        )
     except BusError as problem:
         sys.exit(f"{parser.prog}: {problem}")

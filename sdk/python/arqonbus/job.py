@@ -40,6 +40,12 @@ BACKOFF, BACKOFF_MAX = 1.0, 60.0
 ERROR_TEXT_MAX = 1_000
 TRACEBACK_SIZE_MAX = 16 << 10
 """In bytes; a longer traceback loses its middle."""
+NOT_REPLAY_SAFE = "the handler is not replay_safe, and the replay allows no effects"
+"""A pipeline replay recognizes this error, and uses the job's recorded result."""
+REPLAY_SAFE_UNDECLARED = (
+    "replay_safe is not declared for this handler, so the job was not run; pass replay_safe=True if it has no external "
+    "side effects, or start the replay with --allow-effects"
+)
 JOB_ID_SIZE_MAX = 1_000
 WARNING_INTERVAL = 60.0
 """Seconds between two warnings that jobs wait for the same reason."""
@@ -181,8 +187,8 @@ class Execution:
             self.payload = read(job.event, subscription.schemas, subscription.is_exclusive)
         except ValueError as problem:
             self.rejection = str(problem)
-        if not subscription.options.get("replay_safe", True) and job.replay and not Replay(*job.replay).effects:
-            self.rejection = "the handler is not replay_safe, and the replay allows no effects"
+        if job.replay and not Replay(*job.replay).effects and not subscription.options.get("replay_safe"):
+            self.rejection = NOT_REPLAY_SAFE if "replay_safe" in subscription.options else REPLAY_SAFE_UNDECLARED
         self.given_id = given_id = given_id_of(job.event, self.payload)
         self._receipt: _core.Receipt | None = None
         self._has_published = False

@@ -121,10 +121,10 @@ class SubscribeOptions(TypedDict, total=False):
     tracebacks: bool
     """`False` omits the traceback and exception type from the headers of failed results. Default: `True`."""
     replay_safe: bool
-    """Set to `False` if the handler has external side effects.
+    """`True` declares that the handler has no external side effects, or has them only if `job.has_effects`.
 
-    Replayed jobs then fail without reaching the handler, unless the replay allows effects. The default assumes that
-    the handler is safe or checks `job.replay.effects` itself.
+    Otherwise replayed jobs fail without reaching the handler, unless the replay allows effects. With `False`, a pipeline
+    replay uses the recorded results instead.
     """
     retry_on: type[BaseException] | tuple[type[BaseException], ...]
     """Exceptions that fail only the attempt. The job is dead-lettered after the queue's last attempt. Default: none."""
@@ -159,6 +159,8 @@ def check_subscription(options: Mapping[str, Any]) -> None:
             raise Invalid(f"{field} is {value!r}, it must be 0 to {limit:.0f} seconds", "INVALID", field=field)
     if not (isinstance(retries := options.get("retries", 0), int) and retries >= 0):
         raise Invalid(f"retries is {retries!r}, it must be 0 or more", "INVALID", field="retries")
+    if not isinstance(is_safe := options.get("replay_safe", False), bool):
+        raise Invalid(f"replay_safe is {is_safe!r}, it must be True or False", "INVALID", field="replay_safe")
     if "linger" in options and "batch_size" not in options:
         raise Invalid("linger: needs batch_size", "INVALID", field="linger")
     if (size := options.get("batch_size", 1)) not in range(1, BATCH_SIZE_MAX + 1):
@@ -474,6 +476,8 @@ class Operator:
             parallelism=1 if subscription.is_exclusive else parallelism,
             lease=seconds(options.get("lease", 30.0)),
             replays=options.get("replays", "no"),
+            # Each handler of the topic has its own declaration, which `Execution` enforces.
+            replay_safe=True,
             keeps_slots=True,
             labels=[*self._labels, *options.get("labels", ())],
             schemas=sorted(schemas),

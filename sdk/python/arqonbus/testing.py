@@ -136,7 +136,7 @@ def _applies_to_evaluations(record: logging.LogRecord) -> bool:
 
 def _check_apps(app: App, baseline: App | None, replays: Replays | None) -> None:
     if all((replays or task._options.get("replays", "no")) == "no" for task in app.tasks.values()):
-        message = 'no task accepts replays; pass replays="only", and mark tasks with side effects replay_safe=False'
+        message = 'no task accepts replays; pass replays="only"'
         raise Invalid(message, "INVALID", field="replays")
     if app._running or (baseline is not None and baseline._running):
         raise Invalid("the app is running on another bus; call its stop() first", "INVALID", field="app")

@@ -282,7 +282,7 @@ impl Client {
 
     #[pyo3(signature = (
         topic, *, group = None, default_group = None, name = None, operator_id = None, parallelism = 4, lease = None,
-        replays = "no", keeps_slots = false, instance = None, labels = Vec::new(), silence = None,
+        replays = "no", replay_safe = false, keeps_slots = false, instance = None, labels = Vec::new(), silence = None,
         schemas = Vec::new(), operator_limits = (0, 0.0), turn_size = None
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
@@ -296,6 +296,7 @@ impl Client {
         parallelism: usize,
         lease: Option<f64>,
         replays: &str,
+        replay_safe: bool,
         keeps_slots: bool,
         instance: Option<String>,
         labels: Vec<String>,
@@ -312,7 +313,7 @@ impl Client {
             "only" => Replays::Only,
             _ => return Err(error::invalid("replays", "must be \"no\", \"also\" or \"only\"")),
         };
-        let mut options = WorkerOptions { operator_id, parallelism, ..Default::default() };
+        let mut options = WorkerOptions { operator_id, parallelism, replay_safe, ..Default::default() };
         let is_group_named = group.is_some();
         options.group = group.or(default_group).unwrap_or(options.group);
         if let Some(seconds) = lease {

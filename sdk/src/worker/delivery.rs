@@ -47,6 +47,7 @@ impl Shared {
             for job in jobs.iter_mut().filter(|job| job.event.schema.is_empty() && !default_schema.is_empty()) {
                 job.event.schema = default_schema.as_str().into();
             }
+            super::replay_safety::refuse_unsafe(&mut jobs);
             super::large_payloads::divert(&mut jobs, &sender);
             jobs
         });

@@ -27,10 +27,14 @@ pub struct WorkerOptions {
     pub lease: Duration,
     /// Long-poll timeout of a lease request; also how long [`crate::Worker::stop`] may wait for requests in flight.
     pub wait: Duration,
+    /// Declares that the application has no external side effects, such as email, payments or hardware, unless
+    /// [`crate::Job::has_effects`]. Without it, the jobs of a replay that allows no effects fail without reaching the
+    /// application.
+    pub replay_safe: bool,
 }
 
 /// Whether a worker takes replayed jobs (historical jobs that are processed again). It only gets replays that target
-/// its operator's type and version.
+/// its operator's type and version. See also [`WorkerOptions::replay_safe`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Replays {
     /// Live jobs only.
@@ -44,7 +48,7 @@ pub enum Replays {
 
 impl Default for WorkerOptions {
     /// Group `default`, a random worker name, no operator, 4 jobs at once, leases of 30 s, waits
-    /// of 1 s.
+    /// of 1 s, not replay-safe.
     fn default() -> Self {
         Self {
             group: DEFAULT_GROUP.to_owned(),
@@ -53,6 +57,7 @@ impl Default for WorkerOptions {
             parallelism: 4,
             lease: Duration::from_millis(u64::from(wire_limits::LEASE_MS_DEFAULT)),
             wait: Duration::from_secs(1),
+            replay_safe: false,
         }
     }
 }

@@ -157,6 +157,7 @@ async fn start_pipeline(args: StartArgs) -> Result<(), Failure> {
     };
     let plan = PipelineOptions { selection, circuit, from, to, steps }.plan(&connect).await?;
     if args.dry_run {
+        pipeline::check_declarations(&connect, &plan).await?;
         let missing = plan.missing_workers(&connect).await?;
         if args.json {
             return output::json(&serde_json::json!({

@@ -266,7 +266,7 @@ class App:
         registration: OperatorOptions = {"version": task.version, "labels": labels, "resource_limits": limits}
         if self.name:
             registration["app"] = self.name
-        if not options.get("replay_safe", True):
+        if options.get("replay_safe") is False:
             registration["capabilities"] = [REPLAY_UNSAFE_CAPABILITY]
         # A release reads which options the code declares.
         declared: dict[str, Any] = {"task_options": sorted({"name", *task._options})}

@@ -70,7 +70,10 @@ class TaskOptions(QueueChange, total=False):
     replays: Literal["no", "also", "only"]
     """Whether its workers take the jobs of replays. Default: `"no"`."""
     replay_safe: bool
-    """Whether a replay may run it. Use `False` if it sends mail, charges a card or writes to a database."""
+    """Whether a replay may run it. Use `False` if it sends mail, charges a card or writes to a database.
+
+    Until it is declared, here or in the `App`, replays that allow no effects are refused.
+    """
     tracebacks: bool
     """Whether the result of a failed job includes the traceback. Default: `True`."""
     capture_logging: bool
