@@ -42,8 +42,8 @@ pub mod wire;
 pub use access::permissions::{Need, Needs};
 #[cfg(feature = "server")]
 pub use access::policy::{
-    BatchVerdict, PolicyError, QUARANTINE_TOPIC, VERDICTS_TOPIC, closest, fits, pack_module, policy_fingerprint,
-    quarantined, unpack_module,
+    BatchVerdict, PolicyError, QUARANTINE_TOPIC, VERDICTS_TOPIC, chain_fingerprint, evaluate_chain, fits, pack_module,
+    policies_of_topic, policy_fingerprint, quarantined, unpack_module,
 };
 #[cfg(feature = "control")]
 pub use access::quota::QuotaKind;

@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use antidote::{Mutex, RwLock};
 use arqon_overseer::Evaluator;
 use arqon_proto::{
-    Batch, VerdictSums, closest, policy_fingerprint,
+    Batch, VerdictSums, chain_fingerprint, evaluate_chain, policies_of_topic, policy_fingerprint,
     wire::{self, PolicyBinding, PolicyState, frame::Body},
 };
 use arqon_sdk::{Client, Credentials};
@@ -46,7 +46,7 @@ impl Default for Policies {
 }
 
 impl Policies {
-    /// Evaluates a published batch, and records in the request which policy was applied.
+    /// Evaluates a published batch, and records in the request which policies were applied.
     ///
     /// # Errors
     /// POLICY_BLOCKED.
@@ -56,9 +56,12 @@ impl Policies {
         produce: &mut wire::Produce,
         batch: bytes::Bytes,
     ) -> Result<bytes::Bytes, wire::Error> {
-        let Some(policy) = self.policy_for(tenant, &produce.topic) else { return Ok(batch) };
+        let Some(policies) = self.policies_for(tenant, &produce.topic) else { return Ok(batch) };
         let Some(whole) = Batch::split_from(&mut batch.clone()).ok() else { return Ok(batch) };
-        let verdict = self.evaluator.evaluate(policy.clone(), &produce.topic, whole).await;
+        let fingerprint = chain_fingerprint(&policies);
+        let topic = produce.topic.as_str();
+        let evaluate = |policy: Arc<PolicyState>, batch: Batch| self.evaluator.evaluate(policy, topic, batch);
+        let (verdict, policy) = evaluate_chain(policies, whole, evaluate).await;
         if verdict.is_engine_failure() {
             // The request does not name a policy in `judged_by`, so the Spine evaluates the batch itself.
             return Ok(batch);
@@ -67,14 +70,14 @@ impl Policies {
             // Only the Spine can quarantine events.
             return Ok(batch);
         }
-        let refusal = verdict.refusal(&policy.name);
+        let refusal = verdict.refusal(&policy);
         let with_position =
             |verdict| wire::Verdicts { topic: produce.topic.clone(), partition: produce.partition, ..verdict };
         self.record_verdicts(tenant, verdict.verdicts.into_iter().map(with_position));
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
-        produce.judged_by = policy_fingerprint(&policy);
+        produce.judged_by = fingerprint;
         let Some(changed) = verdict.batch else { return Ok(batch) };
         let mut bytes = bytes::BytesMut::with_capacity(changed.header.batch_size());
         changed.encode_into(&mut bytes);
@@ -83,12 +86,17 @@ impl Policies {
 
     /// Whether [`Self::evaluate`] would run a policy.
     pub(crate) fn applies_to(&self, tenant: &str, topic: &str) -> bool {
-        self.policy_for(tenant, topic).is_some()
+        self.policies_for(tenant, topic).is_some()
     }
 
-    fn policy_for(&self, tenant: &str, topic: &str) -> Option<Arc<PolicyState>> {
+    /// `None` if the topic has no policy, or one that this Shield does not have yet.
+    fn policies_for(&self, tenant: &str, topic: &str) -> Option<Vec<Arc<PolicyState>>> {
         let tenant_policies = self.by_tenant.read().get(tenant)?.clone();
-        tenant_policies.policies.get(&closest(&tenant_policies.bindings, topic)?.policy).cloned()
+        let names = policies_of_topic(&tenant_policies.bindings, topic);
+        if names.is_empty() {
+            return None;
+        }
+        names.into_iter().map(|name| tenant_policies.policies.get(name).cloned()).collect()
     }
 
     fn record_verdicts(&self, tenant: &str, verdicts: impl Iterator<Item = wire::Verdicts>) {
@@ -129,7 +137,7 @@ impl Policies {
         let mut fetched = Vec::new();
         for listed in update.policies {
             let Some(tenant_policies) = by_tenant.get_mut(&listed.tenant) else { continue };
-            if !tenant_policies.bindings.iter().any(|binding| binding.policy == listed.name) {
+            if !tenant_policies.bindings.iter().any(|binding| binding.binds(&listed.name)) {
                 continue;
             }
             let policy = match self.known(&listed) {

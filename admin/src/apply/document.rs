@@ -59,7 +59,7 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
         (Kind::Schedule, "spec") => return super::schedule::keys(),
         (Kind::Topic, "budget") => &["runs", "joules", "seconds"],
         (Kind::Policy, "spec") => &["module", "entrypoint", "input"],
-        (Kind::Binding, "spec") => &["policy", "shadow"],
+        (Kind::Binding, "spec") => &["policy", "shadow", "override"],
         (Kind::Quota, "spec") => &[
             "partitions",
             "stored_bytes",

@@ -95,8 +95,13 @@ async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result
                 contents.insert(format!("policies/{file}").into(), module.into());
                 (format!("policies/{stem}"), manifest(write::policy(&policy, file)))
             }
-            Kind::Binding => (format!("bindings/{stem}"), manifest(write::binding(&objects.bindings[id]))),
-            Kind::ShadowBinding => (format!("bindings/shadow/{stem}"), manifest(write::binding(&objects.bindings[id]))),
+            Kind::Binding => {
+                (format!("bindings/{stem}"), manifest(write::binding(&objects.bindings[id], objects.bindings.values())))
+            }
+            Kind::ShadowBinding => (
+                format!("bindings/shadow/{stem}"),
+                manifest(write::binding(&objects.bindings[id], objects.bindings.values())),
+            ),
             Kind::Topic => {
                 let mut topic = objects.topics[name].clone();
                 let jobs = objects.topics.get(&topic.config.artifacts_of);

@@ -315,13 +315,28 @@ impl Planner<'_> {
             }
         }
         for (id, binding) in &wanted.bindings {
-            if !wanted.policies.contains_key(&binding.policy) && !current.policies.contains_key(&binding.policy) {
-                let problem = format!("policy {:?} does not exist; add it to the files", binding.policy);
+            let exists = |name: &&String| wanted.policies.contains_key(*name) || current.policies.contains_key(*name);
+            if let Some(name) = binding.policies().find(|name| !exists(name)) {
+                let problem = format!("policy {name:?} does not exist; add it to the files");
                 return Err(self.files.failure(id, "policy", problem));
             }
-            let action = Action::Bind(wire::BindPolicyRequest { binding: Some(binding.clone()) });
-            let before = current.bindings.get(id).map(write::binding);
-            self.push_if_changed(Step::new(id.clone(), action, before, write::binding(binding)))?;
+            let stored = current.bindings.get(id);
+            let mut before = stored.map(|stored| write::binding(stored, std::iter::empty()));
+            // Files confirm a binding from before format 20 by saying whether it overrides.
+            if let (Some(stored), Some(before)) = (stored, &mut before)
+                && stored.mode() == wire::BindingMode::Unspecified
+            {
+                let is_decided = binding.mode() != wire::BindingMode::Unspecified;
+                let can_confirm = self.tenant.cluster.format >= arqon_proto::Feature::StackedPolicies.format();
+                if stored.policies().eq(binding.policies()) && !(is_decided && can_confirm) {
+                    continue;
+                }
+                if is_decided || current.bindings.values().any(|other| stored.is_narrower_than(other)) {
+                    before.push(("override".to_owned(), "unconfirmed".to_owned()));
+                }
+            }
+            let action = Action::Bind(wire::BindPolicyRequest { binding: Some(binding.clone()), replace: true });
+            self.push_if_changed(Step::new(id.clone(), action, before, write::binding(binding, std::iter::empty())))?;
         }
         Ok(())
     }

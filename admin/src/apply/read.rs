@@ -68,10 +68,7 @@ impl Files {
             Kind::Policy => drop(objects.policies.insert(name()?, policy(&document, directory)?)),
             Kind::Operator => drop(objects.operators.insert(name()?, operator(&document)?)),
             Kind::Binding | Kind::ShadowBinding => {
-                let policy = document.required("policy", text)?;
-                let shadow = document.optional("shadow", boolean)?;
-                let shadow = shadow.unwrap_or(false);
-                let binding = wire::PolicyBinding { pattern: name()?, policy, shadow, ..Default::default() };
+                let binding = binding(&document, name()?)?;
                 id = Id::of_binding(&binding);
                 objects.bindings.insert(id.clone(), binding);
             }
@@ -332,6 +329,30 @@ fn load_test(document: &Document) -> Result<wire::LoadTest, Error> {
         latency_p50_us: document.required("load_test.latency_p50", micros)?,
         latency_p99_us: document.required("load_test.latency_p99", micros)?,
         latency_max_us: document.required("load_test.latency_max", micros)?,
+    })
+}
+
+fn binding(document: &Document, pattern: String) -> Result<wire::PolicyBinding, Error> {
+    let listed = document.required("policy", text)?;
+    let mut names: Vec<String> = Vec::new();
+    for name in listed.split(',').map(str::trim) {
+        if names.iter().any(|known| known == name) {
+            return Err(document.failure("policy", format!("policy {name:?} is listed twice")));
+        }
+        names.push(name.to_owned());
+    }
+    let mode = match document.optional("override", boolean)? {
+        Some(true) => wire::BindingMode::Override,
+        Some(false) => wire::BindingMode::Add,
+        None => wire::BindingMode::Unspecified,
+    };
+    Ok(wire::PolicyBinding {
+        pattern,
+        policy: names.remove(0),
+        later_policies: names,
+        shadow: document.optional("shadow", boolean)?.unwrap_or(false),
+        mode: mode.into(),
+        ..Default::default()
     })
 }
 

@@ -224,10 +224,10 @@ impl Action {
             }
             Self::Bind(request) => {
                 let binding = Some(wire::PolicyBinding { tenant, ..request.binding? });
-                Command::BindPolicy(wire::BindPolicyCommand { binding })
+                Command::BindPolicy(wire::BindPolicyCommand { binding, append: !request.replace })
             }
-            Self::Unbind(wire::UnbindPolicyRequest { pattern, shadow }) => {
-                Command::UnbindPolicy(wire::UnbindPolicyCommand { tenant, pattern, shadow })
+            Self::Unbind(wire::UnbindPolicyRequest { pattern, shadow, policy }) => {
+                Command::UnbindPolicy(wire::UnbindPolicyCommand { tenant, pattern, shadow, policy })
             }
             Self::CreateTopic(request) => {
                 let config = Some(wire::TopicConfig { tenant, ..request.config? });

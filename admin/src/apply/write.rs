@@ -88,8 +88,15 @@ pub fn policy(policy: &wire::PolicyState, module: String) -> Fields {
     present([("module", Some(module)), ("entrypoint", non_empty(&policy.entrypoint)), ("input", non_empty(input))])
 }
 
-pub fn binding(binding: &wire::PolicyBinding) -> Fields {
-    present([("policy", non_empty(&binding.policy)), ("shadow", binding.shadow.then(|| true.to_string()))])
+/// `all` are the tenant's bindings. One from before format 20 is an override wherever there is a wider one.
+pub fn binding<'a>(binding: &wire::PolicyBinding, mut all: impl Iterator<Item = &'a wire::PolicyBinding>) -> Fields {
+    let names: Vec<_> = binding.policies().map(String::as_str).collect();
+    let overrides = match binding.mode() {
+        wire::BindingMode::Unspecified => all.any(|other| binding.is_narrower_than(other)),
+        mode => mode == wire::BindingMode::Override,
+    };
+    let switch = |is_on: bool| is_on.then(|| true.to_string());
+    present([("policy", Some(names.join(", "))), ("shadow", switch(binding.shadow)), ("override", switch(overrides))])
 }
 
 pub fn quota(quota: &wire::Quota) -> Fields {

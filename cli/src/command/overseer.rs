@@ -37,9 +37,11 @@ pub enum OverseerCommand {
     Remove(RemoveArgs),
     /// Attach a policy to topics, including matching topics created later
     #[command(after_help = "Examples:\n  arqon overseer bind pulse_limits nvm.jobs\n  \
-        arqon overseer bind prompts 'genesis.*' --shadow\n\n\
-        If several patterns match a topic, the most specific one applies. With --shadow, the policy is not\n\
-        enforced and only reports its verdicts to the topic overseer.verdicts.")]
+        arqon overseer bind prompts 'genesis.*' --shadow\n  \
+        arqon overseer bind allow_all genesis.artifacts --override\n\n\
+        Every policy that matches a topic applies, from the widest pattern to the narrowest, and the strictest\n\
+        verdict counts. With --shadow, the policy is not enforced and only reports its verdicts to the topic\n\
+        overseer.verdicts.")]
     Bind(BindArgs),
     /// Detach a policy from topics
     #[command(after_help = "Example: arqon overseer unbind nvm.jobs")]

@@ -97,7 +97,10 @@ async fn tenant(cluster: &EdgeCluster, name: &str, module: &[u8]) -> Result<Clie
     let policy = wire::PolicyState { name: name.to_owned(), module, input, ..Default::default() };
     control.add_policy(authorized(wire::AddPolicyRequest { policy: Some(policy) }, &token)?).await.map_err(text)?;
     let binding = wire::PolicyBinding { pattern: "guarded".into(), policy: name.to_owned(), ..Default::default() };
-    control.bind_policy(authorized(wire::BindPolicyRequest { binding: Some(binding) }, &token)?).await.map_err(text)?;
+    control
+        .bind_policy(authorized(wire::BindPolicyRequest { binding: Some(binding), replace: true }, &token)?)
+        .await
+        .map_err(text)?;
     let client = Client::lazy(Options::new([cluster.addresses.server.as_str()], token)).map_err(text)?;
     client.create_topic("guarded", TopicOptions::default()).await.map_err(text)?;
     Ok(client)

@@ -1,13 +1,20 @@
-//! Policies: selecting the policy for a topic, and the result of evaluating it.
+//! Policies, and the result of evaluating one.
+
+mod bindings;
+mod chain;
 
 use bytes::Bytes;
 
+pub use self::{
+    bindings::{fits, policies_of_topic},
+    chain::{chain_fingerprint, evaluate_chain},
+};
 use crate::{
     Batch, BatchBuilder, Compression, DecodeError, POLICY_TIME_FIELD, RecordLimit,
     batches::zstandard::{compress, decompress},
     limits::POLICY_MODULE_SIZE_MAX,
     records,
-    wire::{self, ErrorCode, PolicyBinding, PolicyInput, PolicyState, Verdict},
+    wire::{self, ErrorCode, PolicyInput, PolicyState, Verdict},
 };
 
 /// The topic with a tenant's policy verdicts, as JSON without payloads.
@@ -26,22 +33,6 @@ pub fn policy_fingerprint(policy: &PolicyState) -> String {
         PolicyInput::Payload => "payload",
     };
     format!("{hash} {input} {}", policy.entrypoint)
-}
-
-/// Whether `pattern` matches a topic name. A trailing `*` makes it a prefix match.
-#[must_use]
-pub fn fits(pattern: &str, topic: &str) -> bool {
-    match pattern.strip_suffix('*') {
-        Some(start) => topic.starts_with(start),
-        None => topic == pattern,
-    }
-}
-
-/// The binding that applies to a topic: the one with the most specific matching pattern.
-#[must_use]
-pub fn closest<'a>(bindings: impl IntoIterator<Item = &'a PolicyBinding>, topic: &str) -> Option<&'a PolicyBinding> {
-    let matching = bindings.into_iter().filter(|binding| fits(&binding.pattern, topic));
-    matching.max_by_key(|binding| (!binding.pattern.ends_with('*'), binding.pattern.len()))
 }
 
 /// Why a policy could not be loaded or evaluated.
@@ -71,7 +62,7 @@ pub struct BatchVerdict {
     pub is_deferred: bool,
     /// It was not evaluated because it has too many events for the time limit.
     pub is_too_slow: bool,
-    /// The batch with the payloads that the policy has changed, if it has changed any.
+    /// The batch with the payloads that the policy has changed, if it has changed any. Also set beside `blocked`.
     pub batch: Option<Batch>,
     /// The events that may not be written, in order.
     pub blocked: Vec<wire::BlockedRecord>,

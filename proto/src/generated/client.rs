@@ -496,6 +496,10 @@ pub struct PolicyBinding {
     pub shadow: bool,
     #[prost(uint64, tag = "5")]
     pub time_ms: u64,
+    #[prost(enumeration = "BindingMode", tag = "6")]
+    pub mode: i32,
+    #[prost(string, repeated, tag = "7")]
+    pub later_policies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Verdicts {
@@ -544,6 +548,35 @@ impl PolicyInput {
         match value {
             "POLICY_INPUT_EVENT" => Some(Self::Event),
             "POLICY_INPUT_PAYLOAD" => Some(Self::Payload),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BindingMode {
+    Unspecified = 0,
+    Add = 1,
+    Override = 2,
+}
+impl BindingMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BINDING_MODE_UNSPECIFIED",
+            Self::Add => "BINDING_MODE_ADD",
+            Self::Override => "BINDING_MODE_OVERRIDE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BINDING_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "BINDING_MODE_ADD" => Some(Self::Add),
+            "BINDING_MODE_OVERRIDE" => Some(Self::Override),
             _ => None,
         }
     }

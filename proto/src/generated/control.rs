@@ -83,6 +83,8 @@ pub struct RemovePolicyCommand {
 pub struct BindPolicyCommand {
     #[prost(message, optional, tag = "1")]
     pub binding: ::core::option::Option<PolicyBinding>,
+    #[prost(bool, tag = "2")]
+    pub append: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnbindPolicyCommand {
@@ -92,6 +94,8 @@ pub struct UnbindPolicyCommand {
     pub pattern: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub shadow: bool,
+    #[prost(string, tag = "4")]
+    pub policy: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quota {
@@ -4367,6 +4371,8 @@ pub struct RemovePolicyRequest {
 pub struct BindPolicyRequest {
     #[prost(message, optional, tag = "1")]
     pub binding: ::core::option::Option<PolicyBinding>,
+    #[prost(bool, tag = "2")]
+    pub replace: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnbindPolicyRequest {
@@ -4374,6 +4380,8 @@ pub struct UnbindPolicyRequest {
     pub pattern: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub shadow: bool,
+    #[prost(string, tag = "3")]
+    pub policy: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPoliciesRequest {}

@@ -132,11 +132,11 @@ pub(crate) fn evaluate_batch(
         // The remaining events will be resent without the blocked ones.
         verdicts.retain(|summary| matches!(summary.verdict(), wire::Verdict::Block | wire::Verdict::Quarantine));
     }
-    if !blocked.is_empty() || redacted.is_empty() {
+    if redacted.is_empty() {
         return (BatchVerdict { blocked, verdicts, ..BatchVerdict::default() }, wasted);
     }
     let outcome = match rebuild(batch, redacted) {
-        Ok(changed) => BatchVerdict { batch: Some(changed), verdicts, ..BatchVerdict::default() },
+        Ok(changed) => BatchVerdict { batch: Some(changed), blocked, verdicts, ..BatchVerdict::default() },
         Err(error) => BatchVerdict::unevaluated(state, count, format!("a redacted event cannot be encoded: {error}")),
     };
     (outcome, wasted)

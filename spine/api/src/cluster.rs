@@ -116,7 +116,13 @@ impl ClusterApi {
                 .map(|topic| topic.config.name.clone())
                 .collect(),
         };
-        Ok(wire::ClusterStatusResponse { problems: Some(cluster_problems(&status, &reports)), ..status })
+        let mut problems = cluster_problems(&status, &reports);
+        if session.administers_cluster() || arqon_proto::Need::Inspect("policies").is_met_by(session) {
+            let tenant = (!session.administers_cluster()).then_some(session.tenant.as_str());
+            let problem = |message| wire::Problem { node: 0, kind: "policy".to_owned(), message };
+            problems.problems.extend(published.state.unconfirmed_overrides(tenant).into_iter().map(problem));
+        }
+        Ok(wire::ClusterStatusResponse { problems: Some(problems), ..status })
     }
 
     /// Lets deletions follow the clocks again.

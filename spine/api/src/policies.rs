@@ -68,7 +68,7 @@ impl PolicyApi {
         Ok(self.of_tenant(tenant))
     }
 
-    /// Attaches a policy to the topics matching a pattern.
+    /// Attaches policies to the topics matching a pattern.
     ///
     /// # Errors
     /// Any error from the metadata group.
@@ -81,7 +81,9 @@ impl PolicyApi {
         let tenant = &*session.tenant;
         let binding = request.binding.unwrap_or_default();
         let binding = PolicyBinding { tenant: tenant.to_owned(), time_ms: self.health.clock.now_ms(), ..binding };
-        self.change_policies(Command::BindPolicy(wire::BindPolicyCommand { binding: Some(binding) })).await?;
+        self.router.metadata.refresh().await;
+        let command = self.router.metadata.published().state.bind_command(binding, request.replace)?;
+        self.change_policies(Command::BindPolicy(command)).await?;
         Ok(self.of_tenant(tenant))
     }
 
@@ -96,8 +98,8 @@ impl PolicyApi {
     ) -> Result<ListPoliciesResponse, Error> {
         authorize(session, &request)?;
         let tenant = &*session.tenant;
-        let wire::UnbindPolicyRequest { pattern, shadow } = request;
-        let command = wire::UnbindPolicyCommand { tenant: tenant.to_owned(), pattern, shadow };
+        let wire::UnbindPolicyRequest { pattern, shadow, policy } = request;
+        let command = self.router.metadata.published().state.unbind_command(tenant, pattern, shadow, policy)?;
         self.change_policies(Command::UnbindPolicy(command)).await?;
         Ok(self.of_tenant(tenant))
     }

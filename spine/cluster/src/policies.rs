@@ -61,8 +61,11 @@ impl Policies {
             let seen = published.borrow_and_update().clone();
             let (_, bindings) = seen.state.list_policies(None);
             for binding in bindings {
-                if let Ok(policy) = seen.state.policy(&binding.tenant, &binding.policy) {
-                    engine.preload(policy.clone()).await;
+                let names: Vec<_> = binding.policies().collect();
+                for name in names {
+                    if let Ok(policy) = seen.state.policy(&binding.tenant, name) {
+                        engine.preload(policy.clone()).await;
+                    }
                 }
             }
             if published.wait_for(|next| !next.state.has_same_policies(&seen.state)).await.is_err() {

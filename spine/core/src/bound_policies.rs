@@ -7,8 +7,8 @@ use arqon_proto::wire::PolicyState;
 /// The policies of one topic.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundPolicies {
-    /// The policy whose verdict is enforced.
-    pub enforcing: Option<Arc<PolicyState>>,
-    /// The policy whose verdict is only reported.
-    pub shadowing: Option<Arc<PolicyState>>,
+    /// The policies whose verdicts are enforced, in the order of their evaluation.
+    pub enforcing: Vec<Arc<PolicyState>>,
+    /// The policies whose verdicts are only reported.
+    pub shadowing: Vec<Arc<PolicyState>>,
 }

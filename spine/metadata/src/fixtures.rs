@@ -320,8 +320,9 @@ fn format_6_matches_its_fixture() {
         let tenant = "acme".into();
         let pattern = pattern.into();
         let policy = "limits".into();
-        let binding = Some(wire::PolicyBinding { tenant, pattern, policy, shadow, time_ms: TIME_MS });
-        Command::BindPolicy(wire::BindPolicyCommand { binding })
+        let binding =
+            Some(wire::PolicyBinding { tenant, pattern, policy, shadow, time_ms: TIME_MS, ..Default::default() });
+        Command::BindPolicy(wire::BindPolicyCommand { binding, append: false })
     };
     run(bind("a.*", false));
     run(bind("b", true));
@@ -344,8 +345,9 @@ fn format_6_matches_its_fixture() {
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 6));
     let of = |topic| state.policies_for("acme", topic).unwrap_or_default();
-    assert_eq!((of("a.jobs").enforcing.as_deref(), of("a.jobs").shadowing), (Some(&policy), None));
-    assert_eq!((of("b").enforcing, of("b").shadowing.as_deref()), (None, Some(&policy)));
+    let only = vec![std::sync::Arc::new(policy)];
+    assert_eq!((of("a.jobs").enforcing, of("a.jobs").shadowing), (only.clone(), Vec::new()));
+    assert_eq!((of("b").enforcing, of("b").shadowing), (Vec::new(), only));
     assert!(state.topic("acme", "overseer.verdicts").is_some() && state.topic("acme", "overseer.quarantine").is_some());
     assert_eq!((&**state.issuer_keys(), &**state.revocations()), (&vec![keys], &vec![revocation]));
 }

@@ -150,7 +150,7 @@ impl MetadataState {
         // Without a load test the queue is unknown, so only a tenant without any binding certainly lacks a policy.
         let queue = record.load_test.as_ref().map(|test| &*test.topic);
         let has_policy = match queue {
-            Some(queue) => self.policies_for(tenant, queue).is_some_and(|bound| bound.enforcing.is_some()),
+            Some(queue) => self.policies_for(tenant, queue).is_some_and(|bound| !bound.enforcing.is_empty()),
             None => self.list_policies(Some(tenant)).1.iter().any(|binding| !binding.shadow),
         };
         if !has_policy {

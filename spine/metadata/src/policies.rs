@@ -5,8 +5,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{
-    Feature, QUARANTINE_TOPIC, SYSTEM_TENANT, TopicClass, VERDICTS_TOPIC, check_tenant, check_topic, closest, limits,
-    wire::{self, PolicyBinding, PolicyState},
+    Feature, QUARANTINE_TOPIC, SYSTEM_TENANT, TopicClass, VERDICTS_TOPIC, check_tenant, check_topic, limits,
+    policies_of_topic,
+    wire::{self, BindingMode, PolicyBinding, PolicyState},
 };
 use arqon_spine_core::{
     bound_policies::BoundPolicies,
@@ -44,9 +45,16 @@ impl TenantPolicies {
         if shadow { &mut self.shadowing } else { &mut self.enforcing }
     }
 
-    /// The policy with the most specific pattern that matches `topic`.
-    fn bound(&self, bindings: &BTreeMap<String, PolicyBinding>, topic: &str) -> Option<Arc<PolicyState>> {
-        self.policies.get(&closest(bindings.values(), topic)?.policy).cloned()
+    /// The policies that apply to `topic`, in order.
+    fn bound(&self, bindings: &BTreeMap<String, PolicyBinding>, topic: &str) -> Vec<Arc<PolicyState>> {
+        let names = policies_of_topic(bindings.values(), topic);
+        names.into_iter().filter_map(|name| self.policies.get(name).cloned()).collect()
+    }
+
+    /// The enforcing bindings whose policies `binding` switches off if it is an override.
+    fn wider<'a>(&'a self, binding: &'a PolicyBinding) -> impl Iterator<Item = &'a PolicyBinding> {
+        let wider = self.enforcing.values().filter(move |other| binding.is_narrower_than(other));
+        wider.filter(move |other| other.policies().any(|name| !binding.binds(name)))
     }
 }
 
@@ -97,7 +105,71 @@ impl MetadataState {
         let of_tenant = self.policies.by_tenant.get(tenant)?;
         let enforcing = of_tenant.bound(&of_tenant.enforcing, topic);
         let shadowing = of_tenant.bound(&of_tenant.shadowing, topic);
-        (enforcing.is_some() || shadowing.is_some()).then_some(BoundPolicies { enforcing, shadowing })
+        (!enforcing.is_empty() || !shadowing.is_empty()).then_some(BoundPolicies { enforcing, shadowing })
+    }
+
+    /// One line for each binding of a tenant that switches off a wider one only because an earlier version stored it.
+    pub fn unconfirmed_overrides(&self, tenant: Option<&str>) -> Vec<String> {
+        let mut lines = Vec::new();
+        // No binding can be confirmed before that.
+        if self.format() < Feature::StackedPolicies.format() {
+            return lines;
+        }
+        let wanted = self.policies.by_tenant.iter().filter(|(name, _)| tenant.is_none_or(|tenant| tenant == **name));
+        for (tenant, of_tenant) in wanted {
+            for binding in of_tenant.enforcing.values().filter(|binding| binding.mode() == BindingMode::Unspecified) {
+                let wider: Vec<_> = of_tenant.wider(binding).map(|wider| format!("'{}'", wider.pattern)).collect();
+                if !wider.is_empty() {
+                    let PolicyBinding { policy, pattern, .. } = binding;
+                    lines.push(format!(
+                        "in tenant {tenant}, the binding of {policy} to '{pattern}' overrides the policies on {}; run \
+                         `arqon overseer bind {policy} '{pattern}'` to apply them too, or add --override to confirm it",
+                        wider.join(", ")
+                    ));
+                }
+            }
+        }
+        lines
+    }
+
+    /// The command for a request to bind policies.
+    ///
+    /// # Errors
+    /// UPGRADE_UNFINISHED if the cluster's format would switch off a policy that the request keeps.
+    pub fn bind_command(&self, binding: PolicyBinding, replace: bool) -> Result<wire::BindPolicyCommand, Error> {
+        let Err(unfinished) = self.require_feature(Feature::StackedPolicies) else {
+            let mode = if binding.mode() == BindingMode::Override { BindingMode::Override } else { BindingMode::Add };
+            let binding = Some(PolicyBinding { mode: mode.into(), ..binding });
+            return Ok(wire::BindPolicyCommand { binding, append: !replace });
+        };
+        let of_tenant = self.policies.by_tenant.get(&binding.tenant).cloned().unwrap_or_default();
+        let switches_off = match of_tenant.enforcing.get(&binding.pattern) {
+            _ if binding.shadow => false,
+            Some(stored) => !replace && stored.policy != binding.policy,
+            None => binding.mode() != BindingMode::Override && of_tenant.wider(&binding).next().is_some(),
+        };
+        if switches_off || !binding.later_policies.is_empty() {
+            let message = format!("a topic cannot have several policies yet: {}", unfinished.message);
+            return Err(error(ErrorKind::UpgradeUnfinished, message));
+        }
+        Ok(wire::BindPolicyCommand { binding: Some(PolicyBinding { mode: 0, ..binding }), append: false })
+    }
+
+    /// The command for a request to unbind one policy of a pattern, or all if `policy` is empty.
+    ///
+    /// # Errors
+    /// UPGRADE_UNFINISHED if it names a policy that older nodes would not check.
+    pub fn unbind_command(
+        &self,
+        tenant: &str,
+        pattern: String,
+        shadow: bool,
+        policy: String,
+    ) -> Result<wire::UnbindPolicyCommand, Error> {
+        if !policy.is_empty() {
+            self.require_feature(Feature::StackedPolicies)?;
+        }
+        Ok(wire::UnbindPolicyCommand { tenant: tenant.to_owned(), pattern, shadow, policy })
     }
 
     /// A policy of a tenant.
@@ -166,7 +238,7 @@ impl MetadataState {
         let wire::RemovePolicyCommand { tenant, name } = command;
         self.policy(tenant, name)?;
         self.policies.change(tenant, |of_tenant| {
-            if let Some(binding) = of_tenant.bindings().find(|binding| binding.policy == *name) {
+            if let Some(binding) = of_tenant.bindings().find(|binding| binding.binds(name)) {
                 let pattern = &binding.pattern;
                 return Err(invalid("name", format!("policy {name:?} is attached to {pattern:?}; unbind it first")));
             }
@@ -177,9 +249,14 @@ impl MetadataState {
 
     pub(super) fn bind_policy(&mut self, command: wire::BindPolicyCommand) -> Result<(), Error> {
         self.require_feature(Feature::Policies)?;
-        let binding = command.binding.ok_or_else(|| invalid("binding", "the binding is missing"))?;
+        let mut binding = command.binding.ok_or_else(|| invalid("binding", "the binding is missing"))?;
+        let is_stacked = self.format() >= Feature::StackedPolicies.format();
+        if !is_stacked {
+            binding = PolicyBinding { mode: 0, later_policies: Vec::new(), ..binding };
+        }
         check_pattern(&binding.pattern)?;
-        self.policy(&binding.tenant, &binding.policy)?;
+        binding.policies().try_for_each(|name| self.policy(&binding.tenant, name).map(drop))?;
+        let append = command.append && is_stacked;
         let tenant = binding.tenant.clone();
         self.check_uncompacted(&tenant, VERDICTS_TOPIC, "policy", "the policy's verdicts")?;
         self.check_uncompacted(&tenant, QUARANTINE_TOPIC, "policy", "the quarantined events")?;
@@ -192,7 +269,9 @@ impl MetadataState {
                 );
                 return Err(invalid("pattern", message));
             }
-            of_tenant.bindings_mut(binding.shadow).insert(binding.pattern.clone(), binding);
+            let bindings = of_tenant.bindings_mut(binding.shadow);
+            let stored = bindings.remove(&binding.pattern).filter(|_| append);
+            bindings.insert(binding.pattern.clone(), appended(stored, &binding));
             Ok(())
         })?;
         [VERDICTS_TOPIC, QUARANTINE_TOPIC].into_iter().try_for_each(|name| self.create_overseer_topic(&tenant, name))
@@ -215,14 +294,21 @@ impl MetadataState {
     }
 
     pub(super) fn unbind_policy(&mut self, command: &wire::UnbindPolicyCommand) -> Result<(), Error> {
-        let wire::UnbindPolicyCommand { tenant, pattern, shadow } = command;
-        self.policies.change(tenant, |of_tenant| match of_tenant.bindings_mut(*shadow).remove(pattern) {
-            Some(_) => Ok(()),
-            None => {
+        let wire::UnbindPolicyCommand { tenant, pattern, shadow, policy } = command;
+        self.policies.change(tenant, |of_tenant| {
+            let bindings = of_tenant.bindings_mut(*shadow);
+            let Some(stored) = bindings.remove(pattern).filter(|stored| policy.is_empty() || stored.binds(policy))
+            else {
                 let missing = not_found("binding", pattern);
                 let message = format!("{}; `arqon overseer list` shows the bound patterns", missing.message);
-                Err(error(ErrorKind::NotFound, message).about(pattern))
+                return Err(error(ErrorKind::NotFound, message).about(pattern));
+            };
+            let mut kept = stored.policies().filter(|name| !policy.is_empty() && *name != policy).cloned();
+            if let Some(first) = kept.next() {
+                let binding = PolicyBinding { policy: first, later_policies: kept.collect(), ..stored.clone() };
+                bindings.insert(pattern.clone(), binding);
             }
+            Ok(())
         })
     }
 
@@ -242,6 +328,21 @@ impl MetadataState {
         }
         Ok(())
     }
+}
+
+/// The `stored` binding with the policies of `new` after its own, each once.
+fn appended(stored: Option<PolicyBinding>, new: &PolicyBinding) -> PolicyBinding {
+    let mut binding = stored.unwrap_or_else(|| PolicyBinding { later_policies: Vec::new(), ..new.clone() });
+    // Another policy for an exempt pattern does not end the exemption.
+    if new.overrides() || binding.binds(&new.policy) {
+        binding.mode = new.mode;
+    }
+    for name in new.policies() {
+        if !binding.binds(name) {
+            binding.later_policies.push(name.clone());
+        }
+    }
+    PolicyBinding { time_ms: new.time_ms, ..binding }
 }
 
 fn check_policy(policy: &PolicyState) -> Result<(), Error> {
@@ -330,36 +431,92 @@ mod tests {
         run(state, Command::AddPolicy(wire::AddPolicyCommand { policy: Some(policy) }))
     }
 
+    fn request(state: &mut MetadataState, binding: PolicyBinding) -> Result<(), Error> {
+        let command = state.bind_command(PolicyBinding { tenant: "acme".into(), ..binding }, false)?;
+        run(state, Command::BindPolicy(command))
+    }
+
     fn bind(state: &mut MetadataState, pattern: &str, policy: &str, shadow: bool) -> Result<(), Error> {
-        let tenant = "acme".into();
-        let pattern = pattern.into();
-        let policy = policy.into();
-        let binding = Some(PolicyBinding { tenant, pattern, policy, shadow, time_ms: 1 });
-        run(state, Command::BindPolicy(wire::BindPolicyCommand { binding }))
+        request(state, PolicyBinding { pattern: pattern.into(), policy: policy.into(), shadow, ..Default::default() })
     }
 
-    fn enforcing(state: &MetadataState, topic: &str) -> Option<String> {
-        state.policies_for("acme", topic)?.enforcing.map(|policy| policy.name.clone())
+    fn bind_override(state: &mut MetadataState, pattern: &str, policy: &str) {
+        let mode = BindingMode::Override.into();
+        request(state, PolicyBinding { pattern: pattern.into(), policy: policy.into(), mode, ..Default::default() })
+            .unwrap();
     }
 
-    #[test]
-    fn the_most_specific_pattern_applies() {
+    fn enforcing(state: &MetadataState, topic: &str) -> String {
+        let policies = state.policies_for("acme", topic).unwrap().enforcing;
+        policies.iter().map(|policy| policy.name.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    fn with_policies() -> MetadataState {
         let mut state = formed();
         for name in ["all", "nvm", "one"] {
             add(&mut state, name, b"module").unwrap();
         }
+        state
+    }
+
+    fn finish_upgrade(state: &mut MetadataState) {
+        let format = Feature::StackedPolicies.format();
+        run(state, Command::RaiseFormat(wire::RaiseFormatCommand { format })).unwrap();
+    }
+
+    #[test]
+    fn every_matching_policy_applies() {
+        let mut state = with_policies();
+        finish_upgrade(&mut state);
+        bind(&mut state, "nvm.jobs", "one", false).unwrap();
         bind(&mut state, "*", "all", false).unwrap();
         bind(&mut state, "nvm.*", "nvm", false).unwrap();
-        bind(&mut state, "nvm.jobs", "one", false).unwrap();
         bind(&mut state, "nvm.jobs*", "all", true).unwrap();
-        let names = ["nvm.jobs", "nvm.jobs.dead", "nvm.results", "x"].map(|topic| enforcing(&state, topic).unwrap());
-        assert_eq!(names, ["one", "nvm", "nvm", "all"]);
-        assert!(state.policies_for("other", "nvm.jobs").is_none());
-        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().shadowing.unwrap().name, "all");
+        bind_override(&mut state, "nvm.artifacts", "one");
+        let names = ["nvm.jobs", "nvm.results", "nvm.artifacts", "x"].map(|topic| enforcing(&state, topic));
+        assert_eq!(names, ["all nvm one", "all nvm", "one", "all"]);
+        assert!(state.policies_for("other", "nvm.jobs").is_none() && state.unconfirmed_overrides(None).is_empty());
+        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().shadowing[0].name, "all");
         assert!(state.topic("acme", VERDICTS_TOPIC).is_some() && state.topic("acme", QUARANTINE_TOPIC).is_some());
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
         add(&mut state, "one", b"another module").unwrap();
-        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().enforcing.unwrap().module, "another module");
+        assert_eq!(state.policies_for("acme", "nvm.jobs").unwrap().enforcing[2].module, "another module");
+    }
+
+    #[test]
+    fn a_pattern_keeps_its_policies_until_each_is_unbound() {
+        let mut state = with_policies();
+        finish_upgrade(&mut state);
+        bind(&mut state, "*", "all", false).unwrap();
+        bind_override(&mut state, "x", "one");
+        bind(&mut state, "x", "nvm", false).unwrap();
+        assert_eq!(enforcing(&state, "x"), "one nvm");
+        let (tenant, pattern, policy) = ("acme".into(), "x".into(), "one".into());
+        let unbind = wire::UnbindPolicyCommand { tenant, pattern, shadow: false, policy };
+        run(&mut state, Command::UnbindPolicy(unbind.clone())).unwrap();
+        assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().kind, ErrorKind::NotFound);
+        assert_eq!(enforcing(&state, "x"), "nvm");
+    }
+
+    #[test]
+    fn a_binding_from_before_the_upgrade_overrides_and_is_reported_until_it_is_confirmed() {
+        let mut state = with_policies();
+        bind(&mut state, "*", "all", false).unwrap();
+        for pattern in ["*", "x"] {
+            assert_eq!(bind(&mut state, pattern, "one", false).unwrap_err().kind, ErrorKind::UpgradeUnfinished);
+        }
+        bind_override(&mut state, "x", "one");
+        bind_override(&mut state, "y", "one");
+        finish_upgrade(&mut state);
+        assert_eq!(enforcing(&state, "x"), "one");
+        assert_eq!(
+            (state.unconfirmed_overrides(Some("acme")).len(), state.unconfirmed_overrides(Some("b")).len()),
+            (2, 0)
+        );
+        bind(&mut state, "x", "one", false).unwrap();
+        bind_override(&mut state, "y", "one");
+        assert_eq!([enforcing(&state, "x"), enforcing(&state, "y")], ["all one", "one"]);
+        assert!(state.unconfirmed_overrides(None).is_empty());
     }
 
     #[test]
@@ -380,7 +537,7 @@ mod tests {
         }
         assert_eq!(add(&mut state, "b", b"").unwrap_err().field, "module");
         assert_eq!(state, before);
-        let unbind = wire::UnbindPolicyCommand { tenant: "acme".into(), pattern: "x".into(), shadow: false };
+        let unbind = wire::UnbindPolicyCommand { tenant: "acme".into(), pattern: "x".into(), ..Default::default() };
         run(&mut state, Command::UnbindPolicy(unbind.clone())).unwrap();
         assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().kind, ErrorKind::NotFound);
         remove(&mut state).unwrap();

@@ -103,7 +103,7 @@ async fn add(cluster: &Cluster, module: &'static [u8]) -> Result<(), tonic::Stat
 
 async fn bind(cluster: &Cluster, pattern: &str, shadow: bool) {
     let binding = wire::PolicyBinding { pattern: pattern.into(), policy: "words".into(), shadow, ..Default::default() };
-    let request = wire::BindPolicyRequest { binding: Some(binding) };
+    let request = wire::BindPolicyRequest { binding: Some(binding), replace: false };
     cluster.control(0).await.bind_policy(authorized(request, &cluster.admin())).await.unwrap();
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::{TopicClass, closest, wire};
+use arqon_proto::{TopicClass, policies_of_topic, wire};
 
 use super::Planner;
 use crate::Error;
@@ -62,7 +62,8 @@ impl Planner<'_> {
                 Kind::Circuit => Action::DeleteCircuit(wire::DeleteCircuitRequest { name }),
                 Kind::Policy => Action::RemovePolicy(wire::RemovePolicyRequest { name }),
                 Kind::Binding | Kind::ShadowBinding => {
-                    Action::Unbind(wire::UnbindPolicyRequest { pattern: name, shadow: id.kind == Kind::ShadowBinding })
+                    let shadow = id.kind == Kind::ShadowBinding;
+                    Action::Unbind(wire::UnbindPolicyRequest { pattern: name, shadow, policy: String::new() })
                 }
                 Kind::Operator => Action::ChangeOperator(wire::ChangeOperatorVersionRequest {
                     operator_type: current.operators[&name].operator_type.clone(),
@@ -133,10 +134,10 @@ impl Planner<'_> {
         let kept = before.iter().copied().filter(|binding| !deleted.contains(&Id::of_binding(binding)));
         let after: Vec<_> = kept.chain(wanted.bindings.values().filter(|binding| !binding.shadow)).collect();
         for (topic, _) in self.dry_run.topics(&self.tenant.name) {
-            if let (Some(old), None) = (closest(before.iter().copied(), topic), closest(after.iter().copied(), topic)) {
-                self.plan
-                    .warnings
-                    .push(format!("topic {topic}: no policy replaces {}, so it will be unchecked", old.policy));
+            if let Some(old) = policies_of_topic(before.iter().copied(), topic).last()
+                && policies_of_topic(after.iter().copied(), topic).is_empty()
+            {
+                self.plan.warnings.push(format!("topic {topic}: no policy replaces {old}, so it will be unchecked"));
             }
         }
     }

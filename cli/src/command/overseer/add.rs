@@ -72,7 +72,7 @@ pub async fn add(args: AddArgs) -> Result<(), Failure> {
     }
     let verb = if before.name.is_empty() { "added" } else { "replaced" };
     let input = input_name(&added);
-    let bound = listed.bindings.iter().filter(|binding| binding.policy == name);
+    let bound = listed.bindings.iter().filter(|binding| binding.binds(&name));
     let next = match bound.map(|binding| binding.pattern.as_str()).collect::<Vec<_>>().as_slice() {
         [] => format!("attach it to a topic with `arqon overseer bind {name} TOPIC`"),
         patterns => format!("it is bound to {}", patterns.join(", ")),

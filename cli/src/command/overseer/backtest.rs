@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use arqon_overseer::{Event, Input, Policy, Settings, Verdict};
-use arqon_proto::{VERDICTS_TOPIC, closest, unpack_module, wire};
+use arqon_proto::{VERDICTS_TOPIC, policies_of_topic, unpack_module, wire};
 use arqon_sdk::{Client, Consumer, ConsumerOptions, From, wire::ErrorCode};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
@@ -23,7 +23,7 @@ const EXAMPLE_COUNT: usize = 20;
 pub struct BacktestArgs {
     /// Topic
     topic: String,
-    /// Bundle or module file, or the name of a policy in the cluster [default: the policy bound to the topic]
+    /// Bundle or module file, or the name of a policy in the cluster [default: the policies bound to the topic]
     #[arg(long, value_name = "POLICY")]
     policy: Option<String>,
     /// OPA rule to evaluate; required if the module has several
@@ -60,7 +60,7 @@ struct Report {
 /// # Errors
 /// The topic or the policy does not exist, the module is unusable, or the policy engine failed.
 pub async fn backtest(args: BacktestArgs) -> Result<(), Failure> {
-    let (name, policy) = policy(&args).await?;
+    let (names, policies): (Vec<_>, Vec<_>) = policies(&args).await?.into_iter().unzip();
     let client = args.connect.client().await?;
     let options = ConsumerOptions { from: args.from, stop_at_end: true, ..ConsumerOptions::default() };
     // A bound policy sees only the reference to a large payload, and blocks the event.
@@ -71,7 +71,7 @@ pub async fn backtest(args: BacktestArgs) -> Result<(), Failure> {
         && let Some(event) = consumer.next().await?
     {
         report.first_ms.get_or_insert(event.time_ms);
-        block_in_place(|| report.evaluate(&policy, &event))?;
+        block_in_place(|| report.evaluate(&policies, &event))?;
         left -= 1;
     }
     let since_ms = match args.from {
@@ -80,32 +80,42 @@ pub async fn backtest(args: BacktestArgs) -> Result<(), Failure> {
         From::Latest | From::Offset(_) => report.first_ms,
     };
     report.rejected_count = count_rejected(&client, &args.topic, since_ms).await?;
-    report.print(&args, &name, policy.hash())
+    let hashes: Vec<_> = policies.iter().map(Policy::hash).collect();
+    report.print(&args, &names.join(", "), &hashes.join(", "))
 }
 
-async fn policy(args: &BacktestArgs) -> Result<(String, Policy), Failure> {
+/// The policies to evaluate in order, with their names.
+async fn policies(args: &BacktestArgs) -> Result<Vec<(String, Policy)>, Failure> {
     if let Some(file) = args.policy.as_deref().map(Path::new).filter(|file| file.is_file()) {
         let module = std::fs::read(file).map_err(|error| file_failed(file, &error))?;
         let settings =
             Settings { entrypoint: args.entrypoint.clone(), input: args.input.into(), ..Settings::default() };
         let policy = block_in_place(|| Policy::new(&module, &settings));
-        return Ok((file.display().to_string(), policy.map_err(|error| Failure::failed(error).at(file.display()))?));
+        let policy = policy.map_err(|error| Failure::failed(error).at(file.display()))?;
+        return Ok(vec![(file.display().to_string(), policy)]);
     }
     let mut control = args.connect.control().await?;
-    let name = match &args.policy {
-        Some(name) => name.clone(),
+    let names = match &args.policy {
+        Some(name) => vec![name.clone()],
         None => {
             let listed = control.request(wire::ListPoliciesRequest {});
             let bindings = control.client().list_policies(listed).await?.into_inner().bindings;
             let enforced = bindings.iter().filter(|binding| !binding.shadow);
-            let bound = closest(enforced, &args.topic).map(|binding| binding.policy.clone());
-            bound.ok_or_else(|| {
-                Failure::usage(format!("no policy is bound to {}; specify one with --policy", args.topic))
-            })?
+            policies_of_topic(enforced, &args.topic).into_iter().cloned().collect()
         }
     };
-    let request = control.request(wire::GetPolicyRequest { name: name.clone() });
-    let known = control.client().get_policy(request).await?.into_inner();
+    if names.is_empty() {
+        return Err(Failure::usage(format!("no policy is bound to {}; specify one with --policy", args.topic)));
+    }
+    let mut policies = Vec::new();
+    for name in names {
+        let request = control.request(wire::GetPolicyRequest { name: name.clone() });
+        policies.push((name, compile(control.client().get_policy(request).await?.into_inner())?));
+    }
+    Ok(policies)
+}
+
+fn compile(known: wire::PolicyState) -> Result<Policy, Failure> {
     let module = unpack_module(&known.module).ok_or_else(|| Failure::failed("the policy's module is corrupt"))?;
     let input = match known.input() {
         wire::PolicyInput::Event => Input::Event,
@@ -113,34 +123,54 @@ async fn policy(args: &BacktestArgs) -> Result<(String, Policy), Failure> {
     };
     let entrypoint = Some(known.entrypoint).filter(|name| !name.is_empty());
     let policy = block_in_place(|| Policy::new(&module, &Settings { entrypoint, input, ..Settings::default() }));
-    Ok((name, policy.map_err(Failure::failed)?))
+    policy.map_err(Failure::failed)
+}
+
+fn strictness(verdict: &Verdict) -> u8 {
+    match verdict {
+        Verdict::Allow => 0,
+        Verdict::Redact(_) => 1,
+        Verdict::Quarantine => 2,
+        Verdict::Block => 3,
+    }
 }
 
 impl Report {
-    fn evaluate(&mut self, policy: &Policy, event: &arqon_sdk::Event) -> Result<(), Failure> {
+    fn evaluate(&mut self, policies: &[Policy], event: &arqon_sdk::Event) -> Result<(), Failure> {
         let mut headers: Vec<_> = arqon_admin::stored_headers(event).collect();
         headers.sort_unstable();
-        let input_event = Event {
-            topic: &event.topic,
-            time_ms: event.time_ms,
-            event_type: event.r#type,
-            schema: &event.schema,
-            key: &event.key,
-            headers,
-            payload: &event.payload,
-            is_tombstone: event.is_tombstone(),
-        };
-        let evaluation = policy
-            .try_evaluate(&event.tenant_id, &input_event)
-            .map_err(|error| Failure::failed(error).at(format_args!("event {}/{}", event.partition, event.offset)))?;
-        let verdict = verdict_name(&evaluation.verdict);
+        let mut payload = event.payload.to_vec();
+        let mut strictest = Verdict::Allow;
+        let mut reasons = Vec::new();
+        for policy in policies {
+            let input_event = Event {
+                topic: &event.topic,
+                time_ms: event.time_ms,
+                event_type: event.r#type,
+                schema: &event.schema,
+                key: &event.key,
+                headers: headers.clone(),
+                payload: &payload,
+                is_tombstone: event.is_tombstone(),
+            };
+            let evaluation = policy.try_evaluate(&event.tenant_id, &input_event).map_err(|error| {
+                Failure::failed(error).at(format_args!("event {}/{}", event.partition, event.offset))
+            })?;
+            if let Verdict::Redact(redacted) = &evaluation.verdict {
+                payload.clone_from(redacted);
+            }
+            if strictness(&evaluation.verdict) > strictness(&strictest) {
+                (strictest, reasons) = (evaluation.verdict, evaluation.reasons);
+            }
+        }
+        let verdict = verdict_name(&strictest);
         *self.counts.entry(verdict).or_default() += 1;
-        if evaluation.verdict != Verdict::Allow && self.examples.len() < EXAMPLE_COUNT {
+        if strictest != Verdict::Allow && self.examples.len() < EXAMPLE_COUNT {
             self.examples.push(json!({
                 "partition": event.partition,
                 "offset": event.offset,
                 "verdict": verdict,
-                "reasons": evaluation.reasons,
+                "reasons": reasons,
             }));
         }
         Ok(())

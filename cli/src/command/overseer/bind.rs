@@ -18,6 +18,9 @@ pub struct BindArgs {
     /// Report verdicts without enforcing them
     #[arg(long)]
     shadow: bool,
+    /// Exempt these topics from the policies of wider patterns
+    #[arg(long = "override")]
+    overrides: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -30,17 +33,21 @@ pub struct BindArgs {
 /// # Errors
 /// The control plane is unreachable or rejects the request.
 pub async fn bind(args: BindArgs) -> Result<(), Failure> {
-    let BindArgs { policy, pattern, shadow, connect, json } = args;
+    let BindArgs { policy, pattern, shadow, overrides, connect, json } = args;
     let mut control = connect.control().await?;
-    let binding = wire::PolicyBinding { pattern, policy, shadow, ..Default::default() };
+    let mode = if overrides { wire::BindingMode::Override } else { wire::BindingMode::Add };
+    let binding = wire::PolicyBinding { pattern, policy, shadow, mode: mode.into(), ..Default::default() };
     let matches = |known: &&wire::PolicyBinding| (&known.pattern, known.shadow) == (&binding.pattern, shadow);
     let request = control.request(wire::ListPoliciesRequest {});
     let before = control.client().list_policies(request).await.ok().map(|listed| listed.into_inner().bindings);
-    let changed = before.map(|before| before.iter().find(matches).is_none_or(|old| old.policy != binding.policy));
-    let request = control.request(wire::BindPolicyRequest { binding: Some(binding.clone()) });
+    let request = control.request(wire::BindPolicyRequest { binding: Some(binding.clone()), replace: false });
     let response = control.client().bind_policy(request).await?;
+    let bindings = &response.get_ref().bindings;
+    let stored = bindings.iter().find(matches).unwrap_or(&binding);
+    let differs = |old: &wire::PolicyBinding| !old.binds(&binding.policy) || old.mode != stored.mode;
+    let changed = before.map(|before| before.iter().find(matches).is_none_or(differs));
     if json {
-        let mut document = binding_document(response.get_ref().bindings.iter().find(matches).unwrap_or(&binding));
+        let mut document = binding_document(stored, &binding.policy);
         document["unconfirmed_nodes"] = arqon_admin::unconfirmed_nodes(&response).into();
         return change::json(document, changed);
     }
@@ -48,7 +55,14 @@ pub async fn bind(args: BindArgs) -> Result<(), Failure> {
         return change::unchanged(format_args!("{} is already bound to {}", binding.policy, binding.pattern));
     }
     let mode = if shadow { " in shadow mode" } else { "" };
-    output::line(format_args!("bound {} to {}{mode}", binding.policy, binding.pattern))
+    output::line(format_args!("bound {} to {}{mode}", binding.policy, binding.pattern))?;
+    if stored.overrides() && bindings.iter().any(|other| stored.is_narrower_than(other)) {
+        output::line(format_args!("{} is exempt from the policies of wider patterns", binding.pattern))?;
+    }
+    for exempt in bindings.iter().filter(|other| other.overrides() && other.is_narrower_than(stored)) {
+        output::line(format_args!("{} is exempt from it, because its binding is an override", exempt.pattern))?;
+    }
+    Ok(())
 }
 
 /// Arguments of `arqon overseer unbind`.
@@ -57,6 +71,9 @@ pub struct UnbindArgs {
     /// Topic name or pattern, exactly as passed to `bind`
     #[arg(value_name = "TOPICS")]
     pattern: String,
+    /// Detach only this policy [default: all policies of the pattern]
+    #[arg(long, value_name = "NAME")]
+    policy: Option<String>,
     /// Remove the binding that was created with --shadow
     #[arg(long)]
     shadow: bool,
@@ -72,12 +89,16 @@ pub struct UnbindArgs {
 /// # Errors
 /// The control plane is unreachable or rejects the request.
 pub async fn unbind(args: UnbindArgs) -> Result<(), Failure> {
-    let UnbindArgs { pattern, shadow, connect, json } = args;
+    let UnbindArgs { pattern, policy, shadow, connect, json } = args;
     let mut control = connect.control().await?;
-    let request = control.request(wire::UnbindPolicyRequest { pattern: pattern.clone(), shadow });
+    let only = policy.clone().unwrap_or_default();
+    let request = control.request(wire::UnbindPolicyRequest { pattern: pattern.clone(), shadow, policy: only });
     control.client().unbind_policy(request).await?;
     if json {
         return output::json(&json!({ "topics": pattern, "shadow": shadow, "unbound": true }));
     }
-    output::line(format_args!("removed the policy binding for {pattern}"))
+    match policy {
+        Some(policy) => output::line(format_args!("unbound {policy} from {pattern}")),
+        None => output::line(format_args!("removed the policy binding for {pattern}")),
+    }
 }

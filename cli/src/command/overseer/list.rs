@@ -29,12 +29,19 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let listed = response.into_inner();
     if args.json {
         let policies: Vec<_> = listed.policies.iter().map(policy_document).collect();
-        let bindings: Vec<_> = listed.bindings.iter().map(binding_document).collect();
+        let mut bindings = Vec::new();
+        for binding in &listed.bindings {
+            bindings.extend(binding.policies().map(|policy| binding_document(binding, policy)));
+        }
         return output::json(&json!({ "policies": policies, "bindings": bindings }));
     }
     let bound_patterns = |policy: &wire::PolicyState, shadow: bool| {
-        let bound = listed.bindings.iter().filter(|binding| binding.policy == policy.name && binding.shadow == shadow);
-        let patterns: Vec<_> = bound.map(|binding| binding.pattern.as_str()).collect();
+        let bound = listed.bindings.iter().filter(|binding| binding.binds(&policy.name) && binding.shadow == shadow);
+        let shown = |binding: &wire::PolicyBinding| {
+            let exempts = binding.overrides() && listed.bindings.iter().any(|other| binding.is_narrower_than(other));
+            format!("{}{}", binding.pattern, if exempts { " (override)" } else { "" })
+        };
+        let patterns: Vec<_> = bound.map(shown).collect();
         if patterns.is_empty() { "-".to_owned() } else { patterns.join(", ") }
     };
     let row = |policy: &wire::PolicyState| {
@@ -72,10 +79,11 @@ pub(super) fn input_name(policy: &wire::PolicyState) -> &'static str {
     }
 }
 
-pub(super) fn binding_document(binding: &wire::PolicyBinding) -> Value {
+pub(super) fn binding_document(binding: &wire::PolicyBinding, policy: &str) -> Value {
     json!({
         "topics": binding.pattern,
-        "policy": binding.policy,
+        "policy": policy,
+        "override": binding.overrides(),
         "shadow": binding.shadow,
         "time": time(binding.time_ms),
     })

@@ -106,7 +106,7 @@ impl EdgeSink {
                     readable.changed().await.map_err(|_| replica.not_leader())?;
                 }
                 Err(NotProposed::Rejected(cause)) => return Err(replica.rejection_error(cause)),
-                Err(NotProposed::Failed(cause)) => return Err(cause),
+                Err(NotProposed::Failed(cause) | NotProposed::Blocked(cause, _)) => return Err(cause),
             }
         }
     }

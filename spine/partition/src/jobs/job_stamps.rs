@@ -287,7 +287,7 @@ fn check_large_payload(replica: &Replica, record: &RecordRef<'_>, is_rewritten: 
     let name = &replica.topic.name;
     let bad = |problem: String| Err(BadJobHeader { header: LARGE_PAYLOAD_HEADER, problem });
     let policies = replica.services.policies(&replica.topic.tenant, name);
-    if replica.class != TopicClass::Dead && policies.is_some_and(|policies| policies.enforcing.is_some()) {
+    if replica.class != TopicClass::Dead && policies.is_some_and(|policies| !policies.enforcing.is_empty()) {
         return bad(format!("is refused, because a policy is bound to {name} and cannot read an artifact"));
     }
     // An edge may have brought the first run here, or the setting may have changed since.

@@ -106,12 +106,17 @@ impl DuplicateCheck {
     /// [`same_events`] under the topic's rules.
     async fn known_records(&self, sent: &Batch, stored: &[Batch]) -> Result<Vec<wire::Duplicate>, Unknown> {
         let topic = &self.replica.topic;
-        let policy = self.replica.services.policies(&topic.tenant, &topic.name).and_then(|bound| bound.enforcing);
-        let rules = Rules { has_policy: policy.is_some(), ignores_timestamps: self.ignores_timestamps(&sent.header) };
+        let services = &self.replica.services;
+        let policies = services.policies(&topic.tenant, &topic.name).unwrap_or_default().enforcing;
+        let has_policy = !policies.is_empty();
+        let rules = Rules { has_policy, ignores_timestamps: self.ignores_timestamps(&sent.header) };
         let known = same_events(sent, stored, rules)?;
-        let Some(policy) = policy.filter(|_| known.is_empty() && rules.ignores_timestamps) else { return Ok(known) };
-        // A new timestamp gives a new id, so the payloads decide, as the policy leaves them.
-        let verdict = self.replica.services.evaluate(policy, topic.clone(), sent.clone()).await;
+        if !(has_policy && known.is_empty() && rules.ignores_timestamps) {
+            return Ok(known);
+        }
+        // A new timestamp gives a new id, so the payloads decide, as the policies leave them.
+        let evaluate = |policy: Arc<wire::PolicyState>, batch: Batch| services.evaluate(policy, topic.clone(), batch);
+        let (verdict, _) = arqon_proto::evaluate_chain(policies, sent.clone(), evaluate).await;
         if verdict.is_deferred {
             return Err(Unavailable("the topic's policy cannot be evaluated now; retry later".to_owned()));
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, BatchVerdict, TopicClass, limits, policy_fingerprint,
+    Batch, BatchVerdict, TopicClass, chain_fingerprint, evaluate_chain, limits,
     wire::{PolicyState, Produce, Verdicts},
 };
 use arqon_spine_core::{
@@ -31,10 +31,21 @@ pub(crate) enum Author {
 
 /// An evaluation in progress.
 pub(crate) struct Evaluation {
-    /// `None` if there are only schemas to check.
-    policy: Option<Arc<PolicyState>>,
-    /// The policy's verdict, and whether the batch that it allows fits the schemas.
-    outcome: JoinHandle<(BatchVerdict, Result<(), Error>)>,
+    /// The policies' verdict, the policy that it is attributed to, and whether the allowed batch fits the schemas.
+    outcome: JoinHandle<(BatchVerdict, String, Result<(), Error>)>,
+}
+
+/// A batch that may not be written.
+pub(super) struct Refused {
+    pub(super) cause: Error,
+    /// The batch with the policies' redactions, which also hold for its quarantined events.
+    pub(super) redacted: Option<Box<Batch>>,
+}
+
+impl From<Error> for Refused {
+    fn from(cause: Error) -> Self {
+        Self { cause, redacted: None }
+    }
 }
 
 /// Applies the topic's policies to the batches that are written to this partition.
@@ -54,68 +65,60 @@ impl PolicyGate {
         if author == Author::Broker && replica.class != TopicClass::Jobs {
             return None;
         }
-        let policy = self.policy_to_enforce(batch, &request.judged_by);
+        let policies = self.policies_to_enforce(batch, &request.judged_by);
         let schemas = SchemaCheck::new(replica, author, &request.outcomes);
-        if policy.is_none() && schemas.is_none() {
+        if policies.is_empty() && schemas.is_none() {
             return None;
         }
         let batch = batch.clone();
-        let evaluation =
-            policy.clone().map(|policy| replica.services.evaluate(policy, replica.topic.clone(), batch.clone()));
+        let services = replica.services.clone();
+        let topic = replica.topic.clone();
+        let evaluate = move |policy: Arc<PolicyState>, batch: Batch| services.evaluate(policy, topic.clone(), batch);
         let outcome = tokio::spawn(async move {
-            let verdict = OptionFuture::from(evaluation).await.unwrap_or_default();
+            let (verdict, policy) = evaluate_chain(policies, batch.clone(), evaluate).await;
             // A policy may have changed the payloads.
             let check = schemas.map(|schemas| schemas.run(verdict.batch.clone().unwrap_or(batch)));
-            (verdict, OptionFuture::from(check).await.unwrap_or(Ok(())))
+            (verdict, policy, OptionFuture::from(check).await.unwrap_or(Ok(())))
         });
-        Some(Evaluation { policy, outcome })
+        Some(Evaluation { outcome })
     }
 
-    /// Starts any shadow evaluation. Returns the enforcing policy, unless it is the one that a Shield has evaluated.
-    fn policy_to_enforce(&self, batch: &Batch, evaluated_policy: &str) -> Option<Arc<PolicyState>> {
+    /// Starts any shadow evaluations. Returns the enforcing policies, unless a Shield has evaluated exactly those.
+    fn policies_to_enforce(&self, batch: &Batch, evaluated: &str) -> Vec<Arc<PolicyState>> {
+        let replica = &self.replica;
         let BoundPolicies { enforcing, shadowing } =
-            self.replica.services.policies(&self.replica.topic.tenant, &self.replica.topic.name)?;
-        if let Some(policy) = shadowing {
-            self.replica.services.evaluate_shadow(
-                policy,
-                self.replica.topic.clone(),
-                self.replica.partition,
-                batch.clone(),
-            );
+            replica.services.policies(&replica.topic.tenant, &replica.topic.name).unwrap_or_default();
+        for policy in shadowing {
+            replica.services.evaluate_shadow(policy, replica.topic.clone(), replica.partition, batch.clone());
         }
-        enforcing.filter(|policy| evaluated_policy.is_empty() || evaluated_policy != policy_fingerprint(policy))
+        if !evaluated.is_empty() && evaluated == chain_fingerprint(&enforcing) { Vec::new() } else { enforcing }
     }
 
     /// Waits for the evaluation and returns the batch to write.
     ///
     /// # Errors
     /// POLICY_BLOCKED with the offending events; OVERLOADED if the policy engine is busy or failed.
-    pub(super) async fn finish(&self, evaluation: Evaluation, batch: Batch) -> Result<(Batch, Vec<Verdicts>), Error> {
-        let outcome = evaluation.outcome.await;
-        let Some(policy) = evaluation.policy else {
-            let (_, fits) = outcome.map_err(|cause| overloaded(format_args!("cannot check the schemas: {cause}")))?;
-            return fits.map(|()| (batch, Vec::new()));
-        };
-        let (verdict, fits) = outcome.unwrap_or_else(|error| {
-            tracing::error!(tenant = policy.tenant, policy = policy.name, %error, "the policy engine failed");
-            (BatchVerdict::engine_failed("the evaluation ended unexpectedly"), Ok(()))
-        });
-        let refusal = verdict.refusal(&policy.name);
+    pub(super) async fn finish(&self, evaluation: Evaluation, batch: Batch) -> Result<(Batch, Vec<Verdicts>), Refused> {
+        let (verdict, policy, fits) = evaluation.outcome.await.map_err(|error| {
+            let topic = &self.replica.topic;
+            tracing::error!(tenant = topic.tenant, topic = topic.name, %error, "the check of a batch failed");
+            overloaded(format_args!("cannot check the policies and schemas: {error}"))
+        })?;
+        let refusal = verdict.refusal(&policy);
         let verdicts = verdict.verdicts.into_iter();
         let verdicts: Vec<_> = verdicts.map(|verdicts| self.with_location(verdicts)).collect();
         if let Some(refusal) = refusal {
             self.replica.services.record_verdicts(&self.replica.topic.tenant, verdicts);
-            return Err(refusal.into());
+            return Err(Refused { cause: refusal.into(), redacted: verdict.batch.map(Box::new) });
         }
         fits?;
         let Some(mut changed) = verdict.batch else { return Ok((batch, verdicts)) };
         changed.set_stamps(batch.stamps);
         if changed.header.batch_size() > limits::BATCH_SIZE_MAX {
             let message = format!(
-                "the batch exceeds the size limit after the changes of policy {:?}; send fewer records at a time",
-                policy.name
+                "the batch exceeds the size limit after the changes of policy {policy:?}; send fewer records at a time"
             );
-            return Err(invalid("batch", message));
+            return Err(invalid("batch", message).into());
         }
         Ok((changed, verdicts))
     }
@@ -133,7 +136,9 @@ impl PolicyGate {
                 replica.services.record_verdicts(&replica.topic.tenant, verdicts);
                 Ok(verdict)
             }
-            Err(refusal) => Err(self.quarantine.store(&batch, refusal).await),
+            Err(Refused { cause, redacted }) => {
+                Err(self.quarantine.store(redacted.as_deref().unwrap_or(&batch), cause).await)
+            }
         }
     }
 

@@ -116,7 +116,7 @@ impl Proposer {
             let (batch, stamps) = merged.build();
             outcome = match self.propose_batch(batch, Some(&stamps), 0, None, None).await {
                 Ok(proposed) => Some(Ok(proposed.into_parts())),
-                Err(NotProposed::Failed(cause)) => Some(Err(cause)),
+                Err(NotProposed::Failed(cause) | NotProposed::Blocked(cause, _)) => Some(Err(cause)),
                 // A rejection may concern only one part, so each is proposed separately.
                 Err(NotProposed::Rejected(_)) => None,
             };
@@ -143,11 +143,14 @@ impl Proposer {
         stamps: Option<&Stamps>,
         partition_count: u32,
     ) -> Result<Proposed, NotProposed> {
-        let (batch, verdicts, blocked) = match self.policies.finish(evaluation, batch.clone()).await {
-            Ok((evaluated, verdicts)) => (evaluated, verdicts, None),
-            Err(blocked) => (batch, Vec::new(), Some(blocked)),
+        let (batch, verdicts, blocked, redacted) = match self.policies.finish(evaluation, batch.clone()).await {
+            Ok((evaluated, verdicts)) => (evaluated, verdicts, None, None),
+            Err(refused) => (batch, Vec::new(), Some(refused.cause), refused.redacted),
         };
-        let proposed = self.propose_batch(batch, stamps, partition_count, None, blocked).await?;
+        let proposed = match (self.propose_batch(batch, stamps, partition_count, None, blocked).await, redacted) {
+            (Err(NotProposed::Failed(cause)), Some(redacted)) => return Err(NotProposed::Blocked(cause, redacted)),
+            (proposed, _) => proposed?,
+        };
         let first_offset = Some(proposed.base_offset.0);
         let verdicts =
             verdicts.into_iter().map(|batch_verdicts| wire::Verdicts { first_offset, ..batch_verdicts }).collect();

@@ -110,6 +110,8 @@ impl Drop for Proposed {
 pub(crate) enum NotProposed {
     Rejected(Rejection),
     Failed(Error),
+    /// Refused after a policy has redacted it. Its events are quarantined in this form.
+    Blocked(Error, Box<Batch>),
 }
 
 /// Counters that the queue's senders share with the proposer.

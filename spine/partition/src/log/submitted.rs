@@ -78,6 +78,9 @@ impl Submitted {
             Ok(Err(NotProposed::Failed(cause))) if !cause.blocked().is_empty() => {
                 return Err(Box::pin(self.context.policies.quarantine.store(&self.batch, cause)).await);
             }
+            Ok(Err(NotProposed::Blocked(cause, redacted))) => {
+                return Err(Box::pin(self.context.policies.quarantine.store(&redacted, cause)).await);
+            }
             Ok(Err(NotProposed::Failed(cause))) => return Err(cause),
             // The proposer drops what it has not proposed when it ends.
             Err(_) => return Err(replica.not_leader()),

@@ -100,7 +100,7 @@ impl Round {
         self.raise_retention(&mut random, &mut probes).await;
 
         let binding = wire::PolicyBinding { pattern: self.name.clone(), policy: POLICY.into(), ..Default::default() };
-        let bind = wire::BindPolicyRequest { binding: Some(binding) };
+        let bind = wire::BindPolicyRequest { binding: Some(binding), replace: false };
         let unconfirmed =
             change(&self.shared, &mut random, bind, |mut to, it| async move { to.bind_policy(it).await }).await;
         self.note(Fact::Changed { setting: Setting::Policy, unconfirmed });

@@ -192,7 +192,7 @@ impl Scheduler {
                 Ok((first..first + count, size as u64))
             }
             Err(NotProposed::Rejected(cause)) => Err(self.replica.rejection_error(cause)),
-            Err(NotProposed::Failed(cause)) => Err(cause),
+            Err(NotProposed::Failed(cause) | NotProposed::Blocked(cause, _)) => Err(cause),
         }
     }
 
