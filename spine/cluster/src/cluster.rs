@@ -43,6 +43,7 @@ mod slow_disk;
 mod spread;
 mod time;
 mod token_keys;
+mod uptime;
 mod trust;
 
 pub use balance::{Balancer, rebalance_status};

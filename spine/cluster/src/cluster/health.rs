@@ -179,6 +179,7 @@ mod tests {
     use arqon_storage::{Identity, MemoryDisk, Options};
 
     use super::*;
+    use crate::cluster::uptime::Uptime;
 
     fn health() -> Health {
         let disk = MemoryDisk::new();
@@ -188,7 +189,7 @@ mod tests {
     }
 
     fn peer(is_disk_low: bool) -> PeerHealth {
-        let time = PeerTime { at: tokio::time::Instant::now(), wall_ms: Clock::default().now_ms(), held: None };
+        let time = PeerTime { at: Uptime::now(), wall_ms: Clock::default().now_ms(), held: None };
         PeerHealth { time, is_disk_low, disk_headroom: 0, is_skewed: false, is_slow: false, has_quarantined: None }
     }
 

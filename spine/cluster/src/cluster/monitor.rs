@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Health, health::PeerHealth, time::PeerTime};
+use super::{Health, health::PeerHealth, time::PeerTime, uptime::Uptime};
 use crate::routing::{Router, halted::record_local_halted};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -124,12 +124,12 @@ impl HealthMonitor {
     async fn poll_health(&self) -> Vec<((NodeId, PeerHealth), (NodeId, Vec<u64>))> {
         let others = self.router.others().into_iter().filter(|node| self.router.host.peer_reachable(*node));
         let calls = others.map(|node| async move {
-            let started = Instant::now();
+            let started = Uptime::now();
             let report = call_with_timeout::<GetHealth>(RESPONSE_TIMEOUT, &self.router.host, node, &()).await.ok()?;
             self.router.halted.note(node, &report.halted);
             self.router.metadata.admission().note(node, &report);
             // Assume that the other node read its clock halfway through the round trip.
-            let at = started + started.elapsed() / 2;
+            let at = started.halfway_to_now();
             let peer = PeerHealth {
                 time: PeerTime { at, wall_ms: report.wall_ms, held: report.held_time },
                 is_disk_low: report.is_disk_low,

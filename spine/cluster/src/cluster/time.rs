@@ -8,7 +8,7 @@
 //! | [`NodeClock::held_time_ms`] | all that deletes or forgets | the earlier of the two |
 //!
 //! The wall clock here is the median of all nodes' clocks if the local one is wrong. Between clock checks it follows
-//! the monotonic clock: a jump is trusted only once a check has confirmed it.
+//! the [`Uptime`]: a jump is trusted only once a check has confirmed it, and a suspension is no jump.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ use arqon_spine_core::{
 };
 use arqon_storage::Store;
 use prost::Message;
-use tokio::time::Instant;
+
+use super::uptime::Uptime;
 
 /// How often the held time is saved while nothing else about it changes.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,7 +36,7 @@ const ACCEPT_MS_MAX: u64 = 600_000;
 /// Another node's times at the moment `at`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerTime {
-    pub at: Instant,
+    pub at: Uptime,
     pub wall_ms: u64,
     pub held: Option<HeldTime>,
 }
@@ -43,7 +44,7 @@ pub(super) struct PeerTime {
 /// The result of the last clock check.
 #[derive(Clone, Copy)]
 struct Reading {
-    at: Instant,
+    at: Uptime,
     /// The wall clock, or the median if that was wrong.
     trusted_ms: u64,
     held: HeldTime,
@@ -62,15 +63,15 @@ pub struct NodeClock {
     node: NodeId,
     clock: Clock,
     store: Store,
-    started: Instant,
+    started: Uptime,
     /// Locked for the whole of a change of `reading`.
     watch: Mutex<ClockWatch>,
     reading: RwLock<Reading>,
     /// What was saved last, and when.
-    saved: tokio::sync::Mutex<Option<(HeldTime, Instant)>>,
+    saved: tokio::sync::Mutex<Option<(HeldTime, Uptime)>>,
 }
 
-fn elapsed_ms(since: Instant) -> u64 {
+fn elapsed_ms(since: Uptime) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -80,7 +81,7 @@ impl NodeClock {
         let saved = saved.filter(|bytes| !bytes.is_empty() && !planted::has(Bug::TimeNotHeld));
         let saved = saved.and_then(|bytes| HeldTime::decode(&*bytes).ok());
         let wall_ms = clock.now_ms();
-        let started = Instant::now();
+        let started = Uptime::now();
         let held = HeldTime::at_startup(saved, wall_ms);
         let reading = Reading { at: started, trusted_ms: wall_ms, held, assessment: ClockAssessment::default() };
         let watch = Mutex::new(ClockWatch::new(wall_ms, Duration::ZERO));
@@ -212,7 +213,7 @@ impl NodeClock {
             assessment = ClockAssessment::default();
         }
         let trusted_ms = if assessment.is_skewed { trusted_ms } else { own_ms };
-        self.publish(&before, Reading { at: Instant::now(), trusted_ms, held, assessment });
+        self.publish(&before, Reading { at: Uptime::now(), trusted_ms, held, assessment });
     }
 
     fn publish(&self, before: &Reading, reading: Reading) {
@@ -242,7 +243,7 @@ impl NodeClock {
             if clock_ms.abs_diff(shown_ms) > ACCEPT_MS_MAX {
                 return Err(invalid("clock_ms", "the clocks have moved since that time was shown; check them again"));
             }
-            let mut reading = Reading { at: Instant::now(), trusted_ms: clock_ms, ..before };
+            let mut reading = Reading { at: Uptime::now(), trusted_ms: clock_ms, ..before };
             reading.held.follow(clock_ms);
             if clock_ms.abs_diff(self.clock.now_ms()) <= ERROR_MS_MAX.unsigned_abs() {
                 *watch = ClockWatch::new(self.clock.now_ms(), self.started.elapsed());
@@ -258,7 +259,7 @@ impl NodeClock {
     pub(super) async fn save(&self) {
         let mut saved = self.saved.lock().await;
         let held = self.times().held;
-        let is_current = |(saved, at): (HeldTime, Instant)| {
+        let is_current = |(saved, at): (HeldTime, Uptime)| {
             let kind = |held: HeldTime| (held.is_known, held.doubt.map(|doubt| doubt.is_gap));
             let drift_ms = saved.after(elapsed_ms(at)).time_ms.abs_diff(held.time_ms);
             at.elapsed() < SAVE_INTERVAL && kind(saved) == kind(held) && drift_ms <= ERROR_MS_MAX.unsigned_abs()
@@ -266,7 +267,7 @@ impl NodeClock {
         if saved.is_some_and(is_current) {
             return;
         }
-        *saved = Some((held, Instant::now()));
+        *saved = Some((held, Uptime::now()));
         let store = self.store.clone();
         let written = run_blocking(store.has_threads(), move || store.set_held_time(&held.encode_to_vec())).await;
         if let Err(error) = written.flatten() {
@@ -302,7 +303,7 @@ mod tests {
     /// Reports of nodes whose clocks are this far ahead of the system clock.
     fn peers<const N: usize>(ahead_ms: [i64; N]) -> [PeerTime; N] {
         let now_ms = Clock::default().now_ms();
-        ahead_ms.map(|ms| PeerTime { at: Instant::now(), wall_ms: now_ms.saturating_add_signed(ms), held: None })
+        ahead_ms.map(|ms| PeerTime { at: Uptime::now(), wall_ms: now_ms.saturating_add_signed(ms), held: None })
     }
 
     /// How many hours the times of tokens, timestamps, due jobs and deletions are ahead of the system clock.

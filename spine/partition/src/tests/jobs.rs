@@ -302,6 +302,17 @@ async fn an_expired_job_is_not_delivered_and_gets_an_expired_result() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_whose_deadline_passed_while_the_cluster_was_off_does_not_run() {
+    const NIGHT_MS: u64 = 14 * 3_600_000;
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put(&jobs, [job("brief", "", &[(TTL_HEADER, "600000")]), job("lasting", "", &[])]).await;
+    cluster.shared.now_ms.store(NOW + NIGHT_MS, Ordering::Relaxed);
+    cluster.shared.held_back_ms.store(NIGHT_MS, Ordering::Relaxed);
+    assert_eq!(take_one(&jobs).await.0, "lasting");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_cancelled_in_any_state_has_only_the_cancelled_result() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;

@@ -9,7 +9,7 @@ use arqon_proto::{
     limits,
     wire::{OrderedJob, Withdrawal},
 };
-use arqon_spine_core::{clock::ERROR_MS_MAX, error::Error};
+use arqon_spine_core::error::Error;
 use tokio::time::Instant;
 
 use super::{Grants, expired};
@@ -131,7 +131,7 @@ impl Grants<'_> {
             Route::Hold if self.try_hold((group, target), ordered) => return Decision::Skip,
             Route::Hold | Route::Stop => return Decision::Stop,
         }
-        if is_live && stamp.expires_ms > 0 && self.has_expired(stamp, batch) {
+        if is_live && stamp.expires_ms > 0 && stamp.expires_ms <= self.job_time_ms {
             if self.skipped.expired.len() >= EXPIRED_COUNT_MAX {
                 return Decision::Stop;
             }
@@ -151,13 +151,6 @@ impl Grants<'_> {
             Admission::Skipped => Decision::Next,
             Admission::Stop => Decision::Stop,
         }
-    }
-
-    /// A job that was submitted while the time is in doubt got its deadline from the new time, and expires by that.
-    fn has_expired(&self, stamp: GrantStamp, batch: &JobBatch) -> bool {
-        let ahead_ms = batch.batch.header.time_ms.saturating_sub(self.held_time_ms);
-        let is_of_new_time = stamp.first.is_none() && ahead_ms > ERROR_MS_MAX.unsigned_abs();
-        stamp.expires_ms <= if is_of_new_time { self.job_time_ms } else { self.held_time_ms }
     }
 
     /// Adds the job's batch to the selection. Returns false if the quota or the response has no room for the job.
