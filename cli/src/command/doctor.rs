@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -178,27 +178,11 @@ fn sync_latency(folder: &Path) -> Result<Check, Failure> {
 
 fn barriers(folder: &Path) -> Check {
     let (verdict, detail) = match barrier_warning(folder) {
-        Ok(None) if lacks_journal(Path::new("/sys"), folder) => {
-            let warning = "ext4 without a journal may not flush the disk's write cache, so a power cut can lose \
-                           acknowledged events; add a journal with `tune2fs -j`";
-            (Status::Warn, warning.to_owned())
-        }
         Ok(None) => (Status::Ok, "no mount option turns them off".to_owned()),
         Ok(Some(warning)) => (Status::Warn, warning),
         Err(error) => (Status::Warn, format!("unknown: {error}")),
     };
     Check::new("write barriers", verdict, detail)
-}
-
-/// Whether `folder` is on ext4 without a journal. `sys` is where sysfs is mounted.
-fn lacks_journal(sys: &Path, folder: &Path) -> bool {
-    let journal_task = || {
-        let id = fs::metadata(folder).ok()?.dev() as rustix::fs::Dev;
-        let link = sys.join(format!("dev/block/{}:{}", rustix::fs::major(id), rustix::fs::minor(id)));
-        let device = fs::read_link(link).ok()?;
-        fs::read_to_string(sys.join("fs/ext4").join(device.file_name()?).join("journal_task")).ok()
-    };
-    journal_task().is_some_and(|task| task.trim() == "<none>")
 }
 
 fn space(folder: &Path) -> Check {
@@ -305,21 +289,5 @@ mod tests {
         let check = sync_latency(folder.path()).unwrap();
         assert!(check.measured["p99_us"].as_u64().unwrap() >= check.measured["p50_us"].as_u64().unwrap());
         assert!(check.detail.contains("p50"), "{}", check.detail);
-    }
-
-    #[test]
-    fn ext4_without_a_journal_is_recognized() {
-        let folder = tempfile::tempdir().unwrap();
-        let sys = folder.path();
-        assert!(!lacks_journal(sys, sys), "another file system");
-        let id = fs::metadata(sys).unwrap().dev() as rustix::fs::Dev;
-        let link = sys.join(format!("dev/block/{}:{}", rustix::fs::major(id), rustix::fs::minor(id)));
-        fs::create_dir_all(sys.join("dev/block")).unwrap();
-        fs::create_dir_all(sys.join("fs/ext4/vdb1")).unwrap();
-        std::os::unix::fs::symlink("../../devices/block/vdb/vdb1", link).unwrap();
-        for (task, lacks) in [("<none>\n", true), ("412\n", false)] {
-            fs::write(sys.join("fs/ext4/vdb1/journal_task"), task).unwrap();
-            assert_eq!(lacks_journal(sys, sys), lacks);
-        }
     }
 }

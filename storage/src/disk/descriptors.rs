@@ -15,6 +15,7 @@ use std::sync::{Arc, Weak};
 use antidote::{Mutex, RwLock};
 
 use super::limits::ProcessLimits;
+use super::mount::sync_data;
 
 /// Segments may map a limited address space divided by this.
 const ADDRESS_SHARE: u64 = 8;
@@ -292,7 +293,7 @@ impl CachedFile {
             state.is_dirty = false;
             state.sync_error.take()
         };
-        earlier.map_or_else(|| open.file.sync_data(), Err)
+        earlier.map_or_else(|| sync_data(&open.file), Err)
     }
 
     /// Closes the descriptors unless they are in use. Returns whether they are closed.
@@ -303,7 +304,7 @@ impl CachedFile {
             return false;
         }
         let Ok(identity) = identity_of(&open.file) else { return false };
-        let failure = if state.is_dirty { open.file.sync_data().err() } else { None };
+        let failure = if state.is_dirty { sync_data(&open.file).err() } else { None };
         *state = FileState { identity, sync_error: state.sync_error.take().or(failure), ..FileState::default() };
         true
     }

@@ -19,6 +19,7 @@ use rustix::fs::{FlockOperation, flock, statvfs};
 use super::blocks::{self, READ_SIZE_MAX, ReadBuffer};
 use super::descriptors::{CachedFile, Charge, Descriptor, Descriptors};
 use super::limits::ProcessLimits;
+use super::mount::{flushes_only_dirty_inodes, sync_data};
 use super::platform::{is_ext4, open_direct, populate};
 use super::reclaim::{self, Reclaimer};
 use super::{BLOCK_SIZE, BlockFile, Disk, DiskSpace, File};
@@ -32,7 +33,7 @@ pub struct RealDisk {
     root: PathBuf,
     read_only: bool,
     direct: bool,
-    /// The lock file. Also used for disk flushes, because it always exists and is never dirty.
+    /// The lock file. Also used for disk flushes, because it always exists and has no data.
     lock: Mutex<Option<Arc<fs::File>>>,
     descriptors: Arc<Descriptors>,
     reclaimer: Arc<Reclaimer>,
@@ -147,7 +148,8 @@ impl Disk for RealDisk {
         if planted::has(Bug::NoSharedFlush) {
             return Ok(());
         }
-        self.locked().ok_or(io::ErrorKind::Unsupported)?.sync_data()
+        let lock = self.locked().ok_or(io::ErrorKind::Unsupported)?;
+        sync_data(&lock)
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn File>> {
@@ -390,7 +392,7 @@ impl BlockFile for RealBlockFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.open.file.sync_data()
+        sync_data(&self.open.file)
     }
 
     fn flushed_with_disk(&self) -> bool {
@@ -398,6 +400,8 @@ impl BlockFile for RealBlockFile {
     }
 
     fn descriptor(&self) -> Option<RawFd> {
-        Some(self.open.file.as_raw_fd())
+        // The ring would send a plain fdatasync.
+        let is_enough = matches!(flushes_only_dirty_inodes(&self.open.file), Ok(false));
+        is_enough.then(|| self.open.file.as_raw_fd())
     }
 }
