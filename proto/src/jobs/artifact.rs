@@ -23,8 +23,6 @@ pub const ARTIFACT_MANIFEST_SCHEMA: &str = "arqonbus.artifact.manifest.v1";
 /// Schema of the event that follows a manifest and is used to look the artifact up.
 pub const ARTIFACT_SEAL_SCHEMA: &str = "arqonbus.artifact.seal.v1";
 
-const PREFIX: &str = "artifact:v1:";
-
 /// Where an artifact is, and what its content must be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ArtifactName {
@@ -46,6 +44,9 @@ pub struct ArtifactName {
 pub struct BadArtifactName(&'static str);
 
 impl ArtifactName {
+    /// How every name begins.
+    pub const PREFIX: &str = "artifact:v1:";
+
     /// The digest in hexadecimal.
     #[must_use]
     pub fn sha256(&self) -> String {
@@ -62,7 +63,7 @@ pub fn digest_text(digest: &[u8; 32]) -> String {
 impl fmt::Display for ArtifactName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { topic, partition, offset, time_ms, .. } = self;
-        write!(f, "{PREFIX}{topic}:{partition}:{offset}:{time_ms}:{}", self.sha256())
+        write!(f, "{}{topic}:{partition}:{offset}:{time_ms}:{}", Self::PREFIX, self.sha256())
     }
 }
 
@@ -70,7 +71,7 @@ impl FromStr for ArtifactName {
     type Err = BadArtifactName;
 
     fn from_str(text: &str) -> Result<Self, BadArtifactName> {
-        let Some(rest) = text.strip_prefix(PREFIX) else {
+        let Some(rest) = text.strip_prefix(Self::PREFIX) else {
             let is_newer = text.starts_with("artifact:v");
             let problem = ["does not begin with artifact:v1:", "has a version that this binary does not support"];
             return Err(BadArtifactName(problem[usize::from(is_newer)]));

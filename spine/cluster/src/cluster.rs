@@ -43,8 +43,8 @@ mod slow_disk;
 mod spread;
 mod time;
 mod token_keys;
-mod uptime;
 mod trust;
+mod uptime;
 
 pub use balance::{Balancer, rebalance_status};
 pub use growth::run_queue_growth;

@@ -24,6 +24,7 @@ pub(super) mod join_holds;
 pub(super) mod lease_stamps;
 pub(super) mod merged_results;
 pub(super) mod moved_keys;
+mod payload_artifacts;
 pub(super) mod pipeline_holds;
 pub(super) mod result_index;
 pub(super) mod result_search;

@@ -14,6 +14,7 @@ use arqon_proto::{
 use arqon_spine_core::error::{Error, ErrorKind, bad_batch, error, invalid};
 use prost::Message;
 
+use super::payload_artifacts;
 use crate::{
     Replica,
     log::{Author, records::read_batch_containing, stamps::put_stamps},
@@ -87,7 +88,7 @@ pub(crate) fn check_batch(
             handovers
                 .push((index as usize, topic.filter(|topic| may_publish(session, topic)).unwrap_or("").to_owned()));
         }
-        if record.headers().next().is_none() {
+        if record.headers().next().is_none() && payload_references(replica, record).next().is_none() {
             return Ok(());
         }
         let options = if is_jobs_topic { parse_options(record, times_ms).map_err(Invalid::Job)? } else { None };
@@ -303,9 +304,25 @@ fn is_of_queue(replica: &Replica) -> bool {
     matches!(replica.class, TopicClass::Jobs | TopicClass::Results | TopicClass::Dead)
 }
 
+/// The artifacts that the payload of a job, result or dead letter names. One that is too old for any result to retain is
+/// left out, or jobs that keep naming it would stop the expiry of all later artifacts.
+fn payload_references<'a>(
+    replica: &'a Replica,
+    record: &RecordRef<'a>,
+) -> impl Iterator<Item = ArtifactName> + use<'a> {
+    let payload = if is_of_queue(replica) { record.payload } else { &[] };
+    payload_artifacts::named_in(payload).filter(|name| {
+        let retention_ms = replica.settings().retention_ms;
+        let age_ms = replica.services.held_time_ms().saturating_sub(name.time_ms);
+        let may_exist = retention_ms == 0 || age_ms <= retention_ms.saturating_add(limits::ARTIFACT_RETENTION_MS_MIN);
+        may_exist && replica.services.owns_artifacts(&replica.topic, &name.topic).is_some()
+    })
+}
+
 /// Adds the artifacts that a record references to its stamp. An invalid reference holds nothing.
 fn with_holds(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>) -> Option<JobStamp> {
-    let names = named_artifacts(record.headers()).unwrap_or_default();
+    let mut names = named_artifacts(record.headers()).unwrap_or_default();
+    names.extend(payload_references(replica, record));
     let Some(artifacts_ms) = names.iter().map(|name| name.time_ms.max(1)).min() else { return stamp };
     let mut stamp = JobStamp { artifacts_ms, ..stamp.unwrap_or_default() };
     let payload = record.header(LARGE_PAYLOAD_HEADER).and_then(|name| name.parse::<ArtifactName>().ok());

@@ -77,6 +77,21 @@ async fn unreferenced_artifacts_fill_the_topic_until_they_are_deleted_after_a_da
     fill(&artifacts, ARTIFACTS, 1).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_job_retains_an_artifact_that_only_its_payload_names() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let artifacts = cluster.leader(ARTIFACTS).await;
+    let put_ms = cluster.shared.now_ms.load(Ordering::Relaxed);
+    fill_up(&artifacts).await;
+    put(&jobs, [job(&format!(r#"{{"base":"{}"}}"#, artifact(ARTIFACTS, put_ms)), "", &[])]).await;
+    cluster.shared.now_ms.store(put_ms + 2 * DAY_MS, Ordering::Relaxed);
+    drop_unneeded(&cluster, &artifacts).await;
+    assert_eq!(fill_up(&artifacts).await.code(), ErrorCode::TopicFull);
+    assert_eq!(artifacts.status().log_start, 0);
+    assert!(jobs.status().artifacts_ms > 0);
+}
+
 /// A job scheduled for next month references an artifact, and the log around the job is trimmed meanwhile. When the job
 /// is due, it fails until it is dead-lettered, and is then retried.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
