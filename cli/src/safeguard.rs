@@ -1,9 +1,8 @@
-//! The flags and the warning of every command that can delete stored events.
+//! The flags and the confirmation of every command that can delete stored events.
 
 use std::io::IsTerminal;
 
 use arqon_admin::Deletions;
-use clap::builder::FalseyValueParser;
 use serde_json::Value;
 
 use crate::{Failure, change, confirm, output};
@@ -13,21 +12,18 @@ pub(crate) struct Safeguard {
     /// Show what would change and how many events would be deleted, and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Skip the confirmation prompt
+    /// Skip the confirmation prompt; without a terminal, needed to delete stored events
     #[arg(long)]
     pub yes: bool,
-    /// Ask before stored events are deleted; without a terminal, refuse unless --yes is given
-    #[arg(long, env = "ARQON_PROTECT_DATA", value_parser = FalseyValueParser::new())]
-    pub protect_data: bool,
 }
 
 impl Safeguard {
     /// Whether the user must confirm `deletions`.
     pub(crate) fn must_ask(&self, deletions: &Deletions) -> bool {
-        self.protect_data && !self.yes && !deletions.is_empty()
+        !self.yes && !deletions.is_empty()
     }
 
-    /// Warns of `deletions`, and asks if the data is protected.
+    /// Reports `deletions`, and asks if there are any.
     ///
     /// # Errors
     /// They are not confirmed.
@@ -39,7 +35,7 @@ impl Safeguard {
         Ok(())
     }
 
-    /// Warns of `deletions`, and asks `question` whether or not the data is protected.
+    /// Reports `deletions`, and asks `question` even if there are none.
     ///
     /// # Errors
     /// The change is not confirmed.

@@ -2,9 +2,6 @@
 # Functions that the scripts in this directory share. They act on the Helm release $release in $namespace.
 # shellcheck disable=SC2154
 
-# A stale file must not delete events.
-export ARQON_PROTECT_DATA="${ARQON_PROTECT_DATA:-1}"
-
 fail() {
     echo "$(basename "$0"): $*" >&2
     exit 1

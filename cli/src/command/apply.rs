@@ -97,7 +97,7 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     }
 }
 
-/// What must be confirmed even if the data is not protected.
+/// What must be confirmed even if no events are deleted.
 fn question(plan: &Plan) -> Option<String> {
     let mut sentences = Vec::new();
     if let count @ 1.. = count(plan, Verb::Delete) {

@@ -1,4 +1,4 @@
-//! A command says how many events it deletes, and with `--protect-data` deletes none without a confirmation.
+//! A command says how many events it deletes, and deletes none without a confirmation.
 
 use arqon_test_cluster::{Cluster, TIMEOUT};
 
@@ -23,16 +23,15 @@ async fn every_deletion_is_counted_and_can_be_refused() {
         let count = format!("deletes up to 3 events of {topic}");
         assert!(succeed(&mut command("--dry-run"), manifest).contains(&count), "{line}");
         assert_eq!(documents(&mut command("--dry-run --json"), manifest)[0]["deletes"]["events"], 3, "{line}");
-        assert!(fail(&mut command("--protect-data"), manifest, 2).contains(&count), "{line}");
-        assert!(fail(command("").env("ARQON_PROTECT_DATA", "1"), manifest, 2).contains("--yes"), "{line}");
+        let refusal = fail(&mut command(""), manifest, 2);
+        assert!(refusal.contains(&count) && refusal.contains("--yes"), "{line}: {refusal}");
         assert_eq!(stored(&cluster, topic), "1\n2\n3\n", "{line}");
 
-        let done =
-            run(&mut command(if topic == "a.events" { "--json --protect-data --yes" } else { "--json" }), manifest);
+        let done = run(&mut command("--json --yes"), manifest);
         assert!(done.status.success() && String::from_utf8_lossy(&done.stderr).contains(&count), "{line}: {done:?}");
         assert_eq!(serde_json::from_slice::<serde_json::Value>(&done.stdout).unwrap()["deletes"]["events"], 3);
     }
     eventually("the events expire", TIMEOUT, || stored(&cluster, "a.events").is_empty());
-    succeed(&mut administer(&cluster, "topic alter a.events --retention 30d --protect-data"), b"");
+    succeed(&mut administer(&cluster, "topic alter a.events --retention 30d"), b"");
     cluster.shutdown().await;
 }

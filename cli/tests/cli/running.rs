@@ -21,7 +21,6 @@ pub fn arqon(args: &[&str]) -> Command {
         "ARQONBUS_TOKEN",
         "ARQON_TOKEN_FILE",
         "ARQON_CONTROL",
-        "ARQON_PROTECT_DATA",
         "RUST_LOG",
     ] {
         command.env_remove(name);

@@ -119,7 +119,7 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
         }
         return safeguard::print_dry_run(&deletions, args.json.then_some(document));
     }
-    // Without a terminal there is no prompt, so that scripts keep working.
+    // A script may delete an empty topic without `--yes`.
     if args.safeguard.must_ask(&deletions) || (!args.safeguard.yes && std::io::stdin().is_terminal()) {
         safeguard::ask(&deletions, || confirm_deletion(&args.topic, &plan(&topic, &also_deleted, &kept, &undo)))?;
         for shown in std::iter::once(&topic).chain(&also_deleted) {
