@@ -15,14 +15,17 @@ async fn replace_disk(cluster: &mut Cluster, index: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_fails_without_a_quorum_only_with_check() {
+async fn status_fails_without_a_quorum_and_with_check_for_any_problem() {
     let mut cluster = Cluster::start(3).await;
     wait_until_healthy(&cluster);
     cluster.stop(1).await;
     cluster.stop(2).await;
     wait_for_problem(&cluster, "quorum");
-    assert!(succeed(&mut administer(&cluster, "cluster status"), b"").contains("start the nodes that are down"));
+    let output = run(&mut administer(&cluster, "cluster status"), b"");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("start the nodes that are down"), "{output:?}");
     cluster.restart(1).await;
+    until("status succeeds", async || run(&mut administer(&cluster, "cluster status"), b"").status.success()).await;
     assert_eq!(wait_for_problem(&cluster, "unreachable")["node"], 3);
     cluster.restart(2).await;
     wait_until_healthy(&cluster);

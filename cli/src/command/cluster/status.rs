@@ -1,18 +1,23 @@
 //! `arqon cluster status`: shows the control plane's view of the cluster.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use arqon_proto::wire;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::{describe, rebalance};
-use crate::connect::ConnectControl;
+use crate::connect::{ConnectControl, Control};
 use crate::{Failure, output};
+
+/// How long a missing leader is taken for an election in progress.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `arqon cluster status`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Exit with 1 unless the cluster is known to have no problem
+    /// Exit with 1 unless the cluster is known to have no problem [default: only if a quorum is missing]
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -25,13 +30,12 @@ pub struct StatusArgs {
 /// Prints the nodes, their leader and replica counts, and the changes in progress.
 ///
 /// # Errors
-/// The control plane is unreachable or rejects the request, or `--check` finds a problem.
+/// The control plane is unreachable or rejects the request, a quorum is missing, or `--check` finds a problem.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let request = control.request(wire::ClusterStatusRequest {});
-    let status = control.client().cluster_status(request).await?.into_inner();
+    let status = status_after_elections(&mut control).await?;
     let printed = if args.json { output::json(&cluster_document(&status)) } else { print(&status) };
-    if !args.check {
+    if !args.check && has_all_quorums(&status) {
         return printed;
     }
     output::ignore_closed(printed)?;
@@ -43,6 +47,23 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
             first.message
         ))),
         None => Err(Failure::failed("the cluster's health is unknown, because the node's version lists no problems")),
+    }
+}
+
+/// Whether the metadata and every partition have a leader with a quorum.
+fn has_all_quorums(status: &wire::ClusterStatusResponse) -> bool {
+    status.metadata_leader > 0 && status.leaderless_count == 0
+}
+
+async fn status_after_elections(control: &mut Control) -> Result<wire::ClusterStatusResponse, Failure> {
+    let began = Instant::now();
+    loop {
+        let request = control.request(wire::ClusterStatusRequest {});
+        let status = control.client().cluster_status(request).await?.into_inner();
+        if has_all_quorums(&status) || began.elapsed() >= ELECTION_TIMEOUT {
+            return Ok(status);
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
