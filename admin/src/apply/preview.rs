@@ -36,6 +36,10 @@ pub async fn preview_alter(
     let state = metadata(&tenant);
     // The quota is checked apart, because its refusal has another error code.
     let mut dry_run = start(&wire::MetadataState { quotas: Vec::new(), ..state.clone() })?;
+    let mut request = request.clone();
+    if let Some(topic) = tenant.objects.topics.get(&request.topic) {
+        request.keep_key_order_by_default(&topic.config);
+    }
     let action = Action::AlterTopic(request.clone());
     if let Some(need) = action.needs().into_iter().find(|need| !need.is_met_by(&tenant.session)) {
         return Err(Error::failed(format!("AUTHORIZATION_DENIED: {}", need.refusal(need.topic()))));

@@ -170,7 +170,7 @@ impl TopicApi {
     pub async fn alter(
         &self,
         session: &Session,
-        request: wire::AlterTopicRequest,
+        mut request: wire::AlterTopicRequest,
     ) -> Result<wire::TopicDescription, Error> {
         authorize(session, &request)?;
         let tenant = session.tenant.clone();
@@ -178,6 +178,7 @@ impl TopicApi {
         // The topic may just have been re-created through another node.
         self.router.metadata.refresh().await;
         let topic = self.router.current_topic(&tenant, &name)?;
+        request.keep_key_order_by_default(&topic.config);
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         let empty = grows && self.check_growth(&topic, &request).await?;
         let schemas = match request.schemas {

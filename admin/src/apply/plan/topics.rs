@@ -7,7 +7,7 @@ use crate::Error;
 use crate::apply::objects::{Id, Kind, Topic, is, local_retention, retention};
 use crate::apply::step::{Action, Step};
 use crate::apply::{tenant, write};
-use crate::key_order::{GroupsAtRisk, moved_keys_warning, paused_edge_warning, queue_growth_notes};
+use crate::key_order::{paused_edge_warning, queue_growth_notes};
 
 impl Planner<'_> {
     /// Plans the declared topics whose names are selected.
@@ -123,7 +123,9 @@ impl Planner<'_> {
             new.message_size_max = old.message_size_max;
         }
         if self.files.omits(&id, "keep_key_order") {
-            new.keep_key_order = old.keep_key_order;
+            let mut growth = wire::AlterTopicRequest { partitions: Some(new.partitions), ..Default::default() };
+            growth.keep_key_order_by_default(old);
+            new.keep_key_order = growth.keep_key_order.unwrap_or(old.keep_key_order);
         }
         if self.files.omits(&id, "partitioner") {
             new.partitioner = old.partitioner;
@@ -155,7 +157,7 @@ impl Planner<'_> {
         if new.partitions > old.partitions && self.tenant.objects.topics.contains_key(&id.name) {
             match is(old, TopicClass::Jobs) && self.is_used(old).await? {
                 true => self.warn_of_queue_growth(&id, old, new.partitions, declared),
-                false => self.warn_of_moved_keys(&id, new).await,
+                false => self.warn_of_paused_edges(&id),
             }
         }
         // A default must not delete events. A retention of 0 is unlimited.
@@ -174,7 +176,9 @@ impl Planner<'_> {
             retention_bytes: changed(old.retention_bytes, new.retention_bytes),
             attempts_max: changed(old.attempts_max, new.attempts_max),
             partitions: changed(old.partitions, new.partitions),
-            keep_key_order: changed(old.keep_key_order, new.keep_key_order),
+            // With more partitions, an absent value would turn it on.
+            keep_key_order: (old.keep_key_order != new.keep_key_order || old.partitions != new.partitions)
+                .then_some(new.keep_key_order),
             compression: changed(old.compression, new.compression),
             compaction: new.compaction,
             kafka_settings,
@@ -210,15 +214,9 @@ impl Planner<'_> {
         Ok((change.expected != change.settings).then_some(change))
     }
 
-    async fn warn_of_moved_keys(&mut self, id: &Id, new: &wire::TopicConfig) {
-        let remedy = "set `keep_key_order: true`";
-        let mut warnings = Vec::new();
-        if !new.keep_key_order {
-            warnings.extend(GroupsAtRisk::find(self.control, &id.name, &new.class).await.warning(remedy));
-        }
-        warnings.extend(self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name)));
-        warnings.extend(moved_keys_warning(&new.class, new.keep_key_order, remedy));
-        self.plan.warnings.extend(warnings.iter().map(|text| format!("{id}: {text}")));
+    fn warn_of_paused_edges(&mut self, id: &Id) {
+        let warnings = self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name));
+        self.plan.warnings.extend(warnings.map(|text| format!("{id}: {text}")));
     }
 
     fn warn_of_queue_growth(

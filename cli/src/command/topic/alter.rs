@@ -5,7 +5,7 @@ mod wait;
 
 use std::time::Duration;
 
-use arqon_admin::key_order::{GroupsAtRisk, is_switch_pending, moved_keys_warning};
+use arqon_admin::key_order::is_switch_pending;
 use arqon_admin::quantity::parse_message_size;
 use arqon_proto::{Compression, quantity::parse_size, wire};
 
@@ -60,7 +60,7 @@ pub struct AlterArgs {
     #[arg(long)]
     release_retention: bool,
     /// Make consumer groups read added partitions only after the earlier events, which keeps each key's order; the
-    /// partition count can then only be multiplied
+    /// partition count can then only be multiplied [default with --partitions: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     keep_key_order: Option<bool>,
     /// Default compression of new events, which a producer may override: none, lz4 or zstd
@@ -167,7 +167,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     // If the old settings are unknown, this only warns.
     let raised =
         companions::raise_retention(&mut control, before.description.as_ref().unwrap_or(&topic), &change).await;
-    let at_risk = warn_of_moved_keys(&args, &mut control, &before, &topic).await;
+    warn_of_moved_keys(&args, &mut control, &before, &topic).await;
     if args.replication.is_some() && !args.no_wait {
         topic = wait::replicas(&mut control, &topic).await?;
     }
@@ -182,7 +182,6 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     if args.json {
         let mut document = description(&topic);
         document["unconfirmed_nodes"] = unconfirmed_nodes.into();
-        document["groups_at_risk"] = serde_json::json!(at_risk.0);
         document["deletes"] = plan.deletions.document();
         document["companions_raised"] = raised.iter().map(description).collect();
         return change::json(document, changed);
@@ -201,11 +200,10 @@ async fn print_dry_run(
     plan: &Plan,
 ) -> Result<(), Failure> {
     let topic = before.description.clone().unwrap_or_default();
-    let at_risk = warn_of_moved_keys(args, control, before, &topic).await;
+    warn_of_moved_keys(args, control, before, &topic).await;
     if args.json {
         let mut document = description(&topic);
         document["plan"] = serde_json::json!(plan.lines);
-        document["groups_at_risk"] = serde_json::json!(at_risk.0);
         return safeguard::print_dry_run(&plan.deletions, Some(document));
     }
     plan.lines.iter().try_for_each(output::line)?;
@@ -217,35 +215,19 @@ async fn warn_of_moved_keys(
     control: &mut Control,
     before: &wire::TopicStatus,
     topic: &wire::TopicDescription,
-) -> GroupsAtRisk {
+) {
     let name = &topic.topic;
     let old_count = before.description.as_ref().map_or(0, |before| before.partitions.len());
-    let keeps_order = args.keep_key_order.unwrap_or(topic.keep_key_order);
-    let remedy = format!("run `arqon topic alter {name} --keep-key-order`");
-    let mut at_risk = GroupsAtRisk(Some(Vec::new()));
-    let mut warnings = Vec::new();
-    if let Some(count) = args.partitions.filter(|count| *count as usize > old_count && topic.growth.is_none()) {
-        let is_multiple = (count as usize).is_multiple_of(old_count.max(1));
-        let other_remedy = "the count must be multiplied, with --keep-key-order";
-        warnings.extend(moved_keys_warning(
-            &topic.class,
-            keeps_order,
-            if is_multiple { &remedy } else { other_remedy },
-        ));
-        if !keeps_order {
-            at_risk = GroupsAtRisk::find(control, name, &topic.class).await;
-        }
-        if is_switch_pending(control, name).await {
-            warnings.push(format!(
-                "to keep key order, producers of {name} get backpressure until the circuits that write to it have \
-                 written their backlog, and a queue's earlier jobs have ended; resume paused circuits"
-            ));
-        }
+    let grows = args.partitions.is_some_and(|count| count as usize > old_count && topic.growth.is_none());
+    if grows && is_switch_pending(control, name).await {
+        eprintln!(
+            "arqon: warning: to keep key order, producers of {name} get backpressure until the circuits that write to \
+             it have written their backlog, and a queue's earlier jobs have ended; resume paused circuits"
+        );
     }
-    let uneven = uneven_increase(&before.leaders).filter(|_| args.keep_key_order == Some(true));
-    warnings.extend(at_risk.warning(&format!("stop them and {remedy}")).or(uneven));
-    warnings.iter().for_each(|warning| eprintln!("arqon: warning: {warning}"));
-    at_risk
+    if let Some(warning) = uneven_increase(&before.leaders).filter(|_| args.keep_key_order.unwrap_or(grows)) {
+        eprintln!("arqon: warning: {warning}");
+    }
 }
 
 /// What this command can change.

@@ -42,7 +42,7 @@ pub struct CreateArgs {
     compact: bool,
     #[command(flatten)]
     compaction: CompactionArgs,
-    /// Make consumer groups keep each key's order when partitions are added later
+    /// Keep each key's order also when a Kafka client adds partitions, as `topic alter` does by default
     #[arg(long)]
     keep_key_order: bool,
     /// Default compression of new events, which a producer may override: none, lz4 or zstd

@@ -67,7 +67,6 @@ impl InboundEdge {
             return resume("is stopped");
         }
         let has_backlog = !self.all(|leader, progress| progress.next >= leader.committed);
-        // Without the setting, scripts that pause, add partitions and resume must keep working.
         if target.keep_key_order && self.edge.paused && has_backlog {
             return resume("is paused with a backlog, which would block the topic's other writers");
         }

@@ -268,7 +268,8 @@ fn check_multiple(old: u32, new: u32) -> Result<(), Error> {
     if !new.is_multiple_of(old) {
         let problem = format!(
             "going from {old} to {new} partitions moves keys between existing partitions, so consumer groups \
-             cannot keep their order; use a multiple of {old}, such as {}, or turn keep_key_order off",
+             cannot keep their order; use a multiple of {old}, such as {}, or accept that with \
+             `--keep-key-order false` (in a file, `keep_key_order: false`)",
             new.next_multiple_of(old.max(1))
         );
         return Err(invalid("partitions", problem));

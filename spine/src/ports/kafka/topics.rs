@@ -239,7 +239,10 @@ impl Client {
                 Ok(topic) if count <= topic.partitions.len() as i32 => Err(Code::InvalidPartitions
                     .because(format_args!("{name} already has {} partitions", topic.partitions.len()))),
                 Ok(topic) => {
-                    let change = wire::AlterTopicRequest { partitions: Some(count as u32), ..Default::default() };
+                    // Kafka allows any count, which `keep_key_order` does not.
+                    let keep_key_order = Some(topic.config.keep_key_order);
+                    let partitions = Some(count as u32);
+                    let change = wire::AlterTopicRequest { partitions, keep_key_order, ..Default::default() };
                     self.alter(&topic, change, request.validate_only).await.map_err(of_topic_change)
                 }
             };
