@@ -89,6 +89,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             strict_retention,
             artifacts_topic: _,
             identified: _,
+            places_keys: _,
             app_versions: _,
             growth: _,
             restore_hold: _,

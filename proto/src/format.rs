@@ -84,5 +84,6 @@ features! {
     19  JobIdCounts        "The queue setting `job_ids`."
     20  StackedPolicies    "Bindings that add to the wider ones, and several policies for one pattern."
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
+    20  PlacedKeys         "A new compacted topic without Kafka settings refuses keys outside their partition."
     20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
 }

@@ -120,6 +120,7 @@ impl TopicOptions {
             retention_ms: self.retention.map_or(0, millis),
             retention_bytes: self.retention_size.unwrap_or(0),
             attempts_max: self.attempts_max.unwrap_or(0),
+            partitioner: wire::Partitioner::of_new_topic(false).into(),
             ..Default::default()
         }
     }

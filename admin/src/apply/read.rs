@@ -132,6 +132,8 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         return Err(document.failure("budget", "only an exclusive queue has a budget; add `exclusive: true`"));
     }
     let artifacts_of = document.optional("artifacts_of", topic_name)?;
+    let partitioner = document.optional("partitioner", str::parse::<wire::Partitioner>)?;
+    let partitioner = partitioner.unwrap_or(wire::Partitioner::of_new_topic(artifacts_of.is_some()));
     let compaction = compaction(document)?;
     let retention_ms = match (compaction, &artifacts_of) {
         (Some(_), _) => 0,
@@ -155,7 +157,7 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         artifacts_of: artifacts_of.unwrap_or_default(),
         keep_key_order: document.optional("keep_key_order", boolean)?.unwrap_or(false),
         compression: document.optional("compression", str::parse::<Compression>)?.map_or(0, Compression::number),
-        partitioner: document.optional("partitioner", str::parse::<wire::Partitioner>)?.map_or(0, i32::from),
+        partitioner: partitioner.into(),
         compaction,
         kafka_settings: kafka_settings(document)?,
         message_size_max: document.optional("max_message_size", parse_message_size)?.unwrap_or(0),

@@ -40,13 +40,14 @@ pub fn topic(topic: &Topic) -> Fields {
     let switch = |is_on: bool| is_on.then(|| true.to_string());
     let safeguard = |is_on: bool| (is_on || config.exclusive).then(|| is_on.to_string());
     let is_jobs = is(config, TopicClass::Jobs);
+    let usual_partitioner = wire::Partitioner::of_new_topic(!config.artifacts_of.is_empty());
     let codec = arqon_proto::Compression::of_setting(config.compression);
     let limit = |limit: Option<u64>| limit.filter(|limit| *limit != UNLIMITED);
     let micros = |amount: u64| (amount as f64 / MICRO).to_string();
     let mut fields = present([
         ("class", (!is(config, TopicClass::of(&config.name))).then(|| config.class.clone())),
         ("partitions", Some(config.partitions.to_string())),
-        ("partitioner", (config.partitioner != 0).then(|| config.partitioner().name().to_owned())),
+        ("partitioner", (config.partitioner() != usual_partitioner).then(|| config.partitioner().name().to_owned())),
         ("replication", (config.replication > 0).then(|| config.replication.to_string())),
         ("retention", Some(duration(config.retention_ms))),
         ("retention_bytes", (config.retention_bytes > 0).then(|| size(config.retention_bytes))),

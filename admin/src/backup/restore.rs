@@ -254,8 +254,10 @@ impl Restore {
         }
         Err(Error::failed(format!(
             "cannot restore with keep_key_order: {problem}; to accept that, first run `arqon topic create {0} \
-             --partitions {count}` with the retention that you need, or `arqon topic alter {0} --keep-key-order false`",
-            self.topic
+             --partitions {count} --partitioner {1}` with the retention that you need, or `arqon topic alter {0} \
+             --keep-key-order false`",
+            self.topic,
+            self.manifest.settings.config.partitioner().name()
         )))
     }
 

@@ -276,6 +276,7 @@ fn write_shim_token(cluster: &LocalCluster, folder: &Path) -> Result<(), Failure
 async fn create_topic(controls: &str, token: &str) -> Result<(), Failure> {
     let mut control = Control::connect(controls, token).await?;
     let config = wire::TopicConfig {
+        partitioner: wire::Partitioner::of_new_topic(false).into(),
         name: JOBS_TOPIC.to_owned(),
         partitions: PARTITION_COUNT,
         replication: u32::from(NODE_COUNT),

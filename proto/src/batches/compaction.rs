@@ -34,7 +34,8 @@ impl TopicDescription {
     /// Whether a tombstone in the partitioner's partition may miss its key, because Kafka producers may choose any other.
     #[must_use]
     pub fn may_have_misplaced_keys(&self) -> bool {
-        self.compaction.is_some() && self.partitions.len() > 1 && self.partitioner() == Partitioner::Murmur2
+        let accepts_any_partition = self.partitioner() == Partitioner::Murmur2 && !self.places_keys;
+        self.compaction.is_some() && self.partitions.len() > 1 && accepts_any_partition
     }
 }
 

@@ -1520,6 +1520,8 @@ pub struct TopicDescription {
     pub kafka_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "37")]
     pub message_size_max: u32,
+    #[prost(bool, tag = "47")]
+    pub places_keys: bool,
     #[prost(message, optional, boxed, tag = "60")]
     pub growth: ::core::option::Option<::prost::alloc::boxed::Box<GrowthDescription>>,
     #[prost(bool, tag = "61")]

@@ -2695,6 +2695,8 @@ pub struct TopicState {
     pub strict_retention: bool,
     #[prost(message, repeated, tag = "13")]
     pub schemas: ::prost::alloc::vec::Vec<Schema>,
+    #[prost(bool, tag = "47")]
+    pub places_keys: bool,
     #[prost(message, optional, tag = "60")]
     pub growth: ::core::option::Option<QueueGrowth>,
     #[prost(bool, tag = "61")]

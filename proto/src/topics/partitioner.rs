@@ -5,6 +5,12 @@ use std::str::FromStr;
 use crate::{partition_of, wire::Partitioner};
 
 impl Partitioner {
+    /// What a client asks for when it creates a topic. An artifacts topic always uses xxh3.
+    #[must_use]
+    pub fn of_new_topic(has_artifacts: bool) -> Self {
+        if has_artifacts { Self::Xxh3 } else { Self::Murmur2 }
+    }
+
     /// The partition of `key` in a topic with `count` partitions.
     #[must_use]
     pub fn partition_of(self, key: &[u8], count: u32) -> u32 {

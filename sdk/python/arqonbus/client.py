@@ -158,7 +158,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         Consumer groups keep each key's order when partitions are added; with `keep_key_order`, also if Kafka adds them.
         `compression` is the default of the topic's producers.
         `max_message_size` is the largest payload of an events topic, in bytes: 1 MiB by default, and up to 3 MiB.
-        `partitioner` maps keys to partitions and cannot change: `xxh3` (the default), or `murmur2` as in Kafka clients.
+        `partitioner` maps keys to partitions and cannot change: `murmur2` as in Kafka (the default), or `xxh3`.
 
         With `compact`, the topic keeps the last event of each key, and `retention` defaults to no limit instead of a
         week. It is an error if the topic exists without compaction. A pass runs at least every `compaction_delay` (a
@@ -211,7 +211,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
     def delete_key(self, topic: str, key: str | bytes) -> list[Receipt]:
         """Publishes a tombstone to each partition of a compacted topic that has `key`, or else to the usual one.
 
-        Kafka producers may put a key in any partition of a murmur2 topic, so this first reads all of such a topic.
+        A key may be in any partition of a topic that a Kafka client has created, so this first reads all of that.
         """
         require_effects("publish events or submit jobs", self)
         return self._core.delete_key(topic, new_event(b"", key=key, tombstone=True)).wait()

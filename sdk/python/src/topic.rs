@@ -68,7 +68,7 @@ impl Topic {
                 local_retention_bytes: local.size.unwrap_or(0),
                 keep_key_order,
                 compression: compression.map_or(0, Compression::number),
-                partitioner: partitioner.unwrap_or_default().into(),
+                partitioner: partitioner.unwrap_or(Partitioner::of_new_topic(false)).into(),
                 compaction: compacted.as_ref().map(CompactedTopicOptions::compaction),
                 message_size_max: max_message_size.unwrap_or(0),
                 ..Default::default()

@@ -52,7 +52,8 @@ impl ArtifactTopic {
         // The first name may already be in use for an unrelated topic.
         for name in [artifacts_topic_of(jobs_topic), format!("{jobs_topic}.artifacts")] {
             let options = TopicOptions { partitions: 0, retention: None, ..Default::default() };
-            let config = wire::TopicConfig { artifacts_of: jobs_topic.to_owned(), ..options.config(&name) };
+            let partitioner = wire::Partitioner::of_new_topic(true).into();
+            let config = wire::TopicConfig { artifacts_of: jobs_topic.to_owned(), partitioner, ..options.config(&name) };
             let create = Body::CreateTopic(wire::CreateTopic { config: Some(config) });
             let what = format!("create topic {name}");
             match session.router.request(&Target::Any, &create, &[], 0, &what).await? {

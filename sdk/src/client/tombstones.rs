@@ -14,7 +14,7 @@ impl Client {
     /// Publishes a [`NewEvent::tombstone`] to each partition of a compacted topic that has its key, or else to the
     /// partitioner's choice. Returns at least one receipt.
     ///
-    /// Kafka producers may put a key in any partition of a murmur2 topic, so this first reads all of such a topic.
+    /// A key may be in any partition of a topic that a Kafka client has created, so this first reads all of that.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the topic is not compacted, or the errors of reading and publishing. Safe to call again.

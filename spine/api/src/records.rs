@@ -48,11 +48,16 @@ fn check_other_partitioner(topic: &wire::TopicConfig, key_partition_count: u32, 
 }
 
 /// Refuses a Kafka record that could not replace or delete the value that a native client has written to a compacted
-/// topic. With murmur2, Kafka's rules apply: Streams chooses the partitions of its changelogs itself.
-fn check_key_partitions(topic: &wire::TopicConfig, partition: u32, batch: &Batch) -> Result<(), Error> {
+/// topic. With murmur2, that is only checked if the topic `places_keys`.
+fn check_key_partitions(
+    topic: &wire::TopicConfig,
+    places_keys: bool,
+    partition: u32,
+    batch: &Batch,
+) -> Result<(), Error> {
     let mut is_misplaced = false;
     let partitioner = topic.partitioner();
-    if topic.compaction.is_some() && topic.partitions > 1 && partitioner == wire::Partitioner::Xxh3 {
+    if topic.partitions > 1 && (places_keys || partitioner == wire::Partitioner::Xxh3) {
         let read = records::<DecodeError>(batch, |_, record| {
             is_misplaced |= record.has_key() && partitioner.partition_of(record.key, topic.partitions) != partition;
             Ok(())
@@ -62,10 +67,14 @@ fn check_key_partitions(topic: &wire::TopicConfig, partition: u32, batch: &Batch
     if !is_misplaced {
         return Ok(());
     }
+    let remedy = match partitioner {
+        wire::Partitioner::Xxh3 => "for Kafka producers, create it with `--partitioner murmur2`",
+        wire::Partitioner::Murmur2 => "use Kafka's Java partitioner, which librdkafka calls partitioner=murmur2_random",
+    };
     let problem = format!(
-        "topic {:?} is compacted and partitions keys with xxh3, which puts this key in another partition; for Kafka \
-         producers, create it with `--partitioner murmur2`",
-        topic.name
+        "topic {:?} is compacted and partitions keys with {}, which puts this key in another partition; {remedy}",
+        topic.name,
+        partitioner.name()
     );
     Err(invalid("key", problem))
 }
@@ -126,7 +135,10 @@ impl RecordApi {
         chain: Option<Chain>,
     ) -> Result<(Submitted, Option<Charge>), Error> {
         let partition = self.produce_target(session, &request)?;
-        check_key_partitions(partition.topic(), request.partition, &batch)?;
+        if partition.topic().compaction.is_some() {
+            let topic = self.router.topic(session, &request.topic)?;
+            check_key_partitions(&topic.config, topic.places_keys, request.partition, &batch)?;
+        }
         self.submit(session, quota, &partition, request, batch, chain)
     }
 

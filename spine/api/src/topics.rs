@@ -354,6 +354,7 @@ impl TopicApi {
             identified: topic.is_identified,
             keeps_unworked: topic.keeps_unworked,
             strict_retention: topic.strict_retention,
+            places_keys: topic.places_keys,
             first_partition_count: topic.first_partition_count,
             format: published.state.format(),
             artifacts_topic: artifacts_topic.map(|topic| topic.config.name.clone()).unwrap_or_default(),

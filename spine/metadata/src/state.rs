@@ -67,6 +67,8 @@ pub struct Topic {
     pub keeps_unworked: bool,
     /// Whether retention is also an upper bound.
     pub strict_retention: bool,
+    /// For compacted topics: whether Kafka producers must put each key where the partitioner does.
+    pub places_keys: bool,
     /// The partition count at creation; 0 if the topic was created before this was recorded.
     pub first_partition_count: u32,
     /// For jobs topics: limits and other delivery settings.
@@ -109,6 +111,7 @@ impl Topic {
             request_id: self.request_id.clone(),
             keeps_unworked: self.keeps_unworked,
             strict_retention: self.strict_retention,
+            places_keys: self.places_keys,
             first_partition_count: self.first_partition_count,
             queue: self.queue_settings(),
             schedules: self.schedules.to_vec(),
@@ -127,6 +130,7 @@ impl Topic {
             is_identified: identified_from > 0 && topic.topic_id >= identified_from,
             keeps_unworked: topic.keeps_unworked,
             strict_retention: topic.strict_retention,
+            places_keys: topic.places_keys,
             first_partition_count: topic.first_partition_count,
             queue: topic.queue.unwrap_or_default(),
             schedules: Arc::new(topic.schedules),
@@ -580,6 +584,10 @@ impl MetadataState {
             partitions,
             is_identified: self.identified_from > 0,
             strict_retention: self.format() >= Feature::StrictRetention.format() && config.tenant != SYSTEM_TENANT,
+            // A topic of a Kafka client follows Kafka's rules: Streams chooses the partitions of its changelogs itself.
+            places_keys: self.format() >= Feature::PlacedKeys.format()
+                && config.compaction.is_some()
+                && config.kafka_settings.is_empty(),
             keeps_unworked: self.format() >= Feature::UnworkedJobs.format() && config.class == TopicClass::Jobs.name(),
             first_partition_count: if self.format() >= Feature::PartitionLayouts.format() {
                 config.partitions

@@ -19,9 +19,9 @@ pub struct CreateArgs {
     /// Number of partitions
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = parse_count)]
     partitions: u32,
-    /// Hash that maps a key to a partition, fixed at creation: xxh3, or murmur2 as in Kafka clients
-    #[arg(long, value_name = "HASH", default_value = "xxh3")]
-    partitioner: wire::Partitioner,
+    /// Hash that maps a key to a partition, fixed at creation: murmur2 as in Kafka, or xxh3 [default: murmur2]
+    #[arg(long, value_name = "HASH")]
+    partitioner: Option<wire::Partitioner>,
     /// Replication factor [default: 3, or the number of nodes if there are fewer]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     replication: Option<u32>,
@@ -102,7 +102,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     let config = wire::TopicConfig {
         name: args.topic,
         partitions: args.partitions,
-        partitioner: args.partitioner.into(),
+        partitioner: args.partitioner.unwrap_or(wire::Partitioner::of_new_topic(!args.artifacts_of.is_empty())).into(),
         replication,
         retention_ms: args.retention.map_or(if args.compact { 0 } else { RETENTION_MS_DEFAULT }, millis),
         compaction: args.compact.then(|| args.compaction.applied_to(wire::Compaction::default())),

@@ -107,7 +107,7 @@ impl Client {
             partitions: count_or(new.partition_count, self.port.config.default_partitions, Code::InvalidPartitions)?,
             replication: count_or(new.replication.into(), self.default_replication(), Code::InvalidReplicationFactor)?,
             retention_ms: limits::RETENTION_MS_DEFAULT,
-            partitioner: wire::Partitioner::Murmur2.into(),
+            partitioner: wire::Partitioner::of_new_topic(false).into(),
             ..Default::default()
         };
         let changes: Vec<_> = new.settings.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref()))).collect();
