@@ -35,6 +35,9 @@ const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 const DECOMPRESSED_SIZE: &str = "max.decompressed.message.bytes";
 
+/// As in Kafka 4. A record that is far ahead would match every look-up for an earlier time.
+const TIMESTAMP_AFTER_MS_DEFAULT: i64 = 3_600_000;
+
 /// Stands for an unlimited time. A topic without compaction needs a retention limit.
 const FOREVER_MS: u64 = 36_500 * 24 * 3_600_000;
 
@@ -73,7 +76,7 @@ impl TopicConfig {
         Timestamps {
             is_append_time: self.stored_kafka_setting(TIMESTAMP_TYPE) == Some("LogAppendTime"),
             before_ms_max: limit(TIMESTAMP_BEFORE).or(difference).unwrap_or(i64::MAX),
-            after_ms_max: limit(TIMESTAMP_AFTER).or(difference).unwrap_or(i64::MAX),
+            after_ms_max: limit(TIMESTAMP_AFTER).or(difference).unwrap_or(TIMESTAMP_AFTER_MS_DEFAULT),
         }
     }
 }
