@@ -85,5 +85,6 @@ features! {
     20  StackedPolicies    "Bindings that add to the wider ones, and several policies for one pattern."
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
     20  PlacedKeys         "A new compacted topic without Kafka settings refuses keys outside their partition."
+    20  RestoredPromotions "The restore of a queue brings back its promotions and its place in apps."
     20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
 }

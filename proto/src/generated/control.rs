@@ -2977,6 +2977,10 @@ pub struct TopicRestore {
     pub denied_edges: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, repeated, tag = "15")]
     pub edge_reports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "16")]
+    pub promotions: ::prost::alloc::vec::Vec<Promotion>,
+    #[prost(message, repeated, tag = "17")]
+    pub apps: ::prost::alloc::vec::Vec<App>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredPartition {

@@ -53,7 +53,8 @@ impl ArtifactTopic {
         for name in [artifacts_topic_of(jobs_topic), format!("{jobs_topic}.artifacts")] {
             let options = TopicOptions { partitions: 0, retention: None, ..Default::default() };
             let partitioner = wire::Partitioner::of_new_topic(true).into();
-            let config = wire::TopicConfig { artifacts_of: jobs_topic.to_owned(), partitioner, ..options.config(&name) };
+            let config =
+                wire::TopicConfig { artifacts_of: jobs_topic.to_owned(), partitioner, ..options.config(&name) };
             let create = Body::CreateTopic(wire::CreateTopic { config: Some(config) });
             let what = format!("create topic {name}");
             match session.router.request(&Target::Any, &create, &[], 0, &what).await? {

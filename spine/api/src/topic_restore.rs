@@ -190,6 +190,7 @@ impl ArchiveApi {
             topics: backup.topic_states(),
             ..Default::default()
         };
+        backup.add_promotions(live, &mut restore);
         restore.denied_edges = denied_edges(session, live, &restore);
         let conflicts = backup.conflicts(live, &restore)?;
         backup.check_objects().await?;

@@ -131,7 +131,7 @@ impl MetadataState {
         Err(invalid("promotion", message))
     }
 
-    fn store_app(&mut self, app: App) {
+    pub(super) fn store_app(&mut self, app: App) {
         self.apps.retain(|known| known.tenant != app.tenant || known.name != app.name);
         self.canaries.retain(|canary| !is_of(canary, &app) || app.version(&canary.promotion().version).is_some());
         if !app.versions.is_empty() {

@@ -40,6 +40,15 @@ impl Replays {
         Self { by_name: named.collect(), next, promotions }
     }
 
+    /// Appends the promotions of a restored queue. None is evicted for them, because it may be an operator's only one.
+    pub(super) fn add_promotions(&mut self, tenant: &str, promotions: &[Promotion]) {
+        self.promotions.extend(promotions.iter().map(|promotion| PromoteCommand {
+            tenant: tenant.to_owned(),
+            promotion: Some(promotion.clone()),
+            undo: false,
+        }));
+    }
+
     /// States, next number, promotions.
     pub(super) fn encode(&self) -> (Vec<ReplayState>, u64, Vec<PromoteCommand>) {
         (self.by_name.values().map(|state| (**state).clone()).collect(), self.next, self.promotions.clone())

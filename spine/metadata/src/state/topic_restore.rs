@@ -8,6 +8,7 @@
 //! A topic keeps its id, because its records refer to that. It gets new Raft groups, so a node that has missed the
 //! deletion cannot mix in old data, and more recoveries than it ever had, so old positions and leases are refused.
 
+mod promotions;
 #[cfg(test)]
 mod tests;
 
@@ -194,6 +195,8 @@ impl MetadataState {
         restore.failure = failure;
         restore.topics = Vec::new();
         restore.partitions = Vec::new();
+        restore.promotions = Vec::new();
+        restore.apps = Vec::new();
     }
 
     /// Creates the topics. An error leaves some of them behind, so this runs on a copy of the state.
@@ -223,6 +226,7 @@ impl MetadataState {
             self.place_queue(topic.clone(), restore.first_group);
         }
         self.set_seeds(restore);
+        self.restore_promotions(restore)?;
         restore.topics.iter().for_each(|old| self.record_rewind(restore, old));
         for topic in created.iter().filter(|topic| topic.schemas.is_some()) {
             self.check_schemas(topic, topic.schema_list())?;

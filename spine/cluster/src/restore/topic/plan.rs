@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use arqon_proto::wire::{self, metadata_command::Command};
+use arqon_proto::{
+    Feature,
+    wire::{self, metadata_command::Command},
+};
 use arqon_spine_core::error::{Error, invalid};
 use arqon_spine_metadata::{MetadataState, Topic, continues};
 
@@ -35,6 +38,11 @@ impl TopicBackup {
             *placement = wire::PartitionPlacement { group, recoveries, restores, ..Default::default() };
         }
         topics
+    }
+
+    /// Adds the queue's promotions to `restore`.
+    pub fn add_promotions(&self, live: &MetadataState, restore: &mut wire::TopicRestore) {
+        live.plan_promotions(&self.metadata, restore);
     }
 
     /// Refuses a queue whose results topic another live queue uses, because a restore would remove that queue's results.
@@ -78,7 +86,9 @@ impl TopicBackup {
         let mut warnings = Vec::new();
         for queue in self.topics.iter().filter(|topic| is_queue(topic)) {
             let name = &queue.config.name;
-            warnings.extend(self.lost_promotions(name));
+            if live.format() < Feature::RestoredPromotions.format() {
+                warnings.extend(self.lost_promotions(name));
+            }
             // An exclusive queue has a warning of its own.
             if !queue.config.exclusive {
                 warnings.push(format!(
@@ -126,8 +136,8 @@ impl TopicBackup {
             own.map(|(_, it)| if it.app.is_empty() { it.operator_type.as_str() } else { it.app.as_str() }).collect();
         (!names.is_empty()).then(|| {
             format!(
-                "the promotions of {} are not restored, so any version may get jobs of {queue}; promote again before \
-                 you resume it",
+                "the promotions of {} are not restored before `arqon cluster finish-upgrade`, so any version may get \
+                 jobs of {queue}; promote again before you resume it",
                 Vec::from_iter(names).join(", ")
             )
         })

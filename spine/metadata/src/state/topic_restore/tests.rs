@@ -102,6 +102,48 @@ fn restore(state: &mut MetadataState, id: u8, backup: &TopicRestore) {
 }
 
 #[test]
+fn a_queue_returns_with_its_promotions_and_to_its_app() {
+    let promotion = |topic: &str, operator_type: &str, app: &str, version: &str| wire::Promotion {
+        topic: topic.into(),
+        operator_type: operator_type.into(),
+        app: app.into(),
+        version: version.into(),
+        ..Default::default()
+    };
+    for queues in [&["a.jobs"][..], &["a.jobs", "c.jobs"]] {
+        let mut state = cluster();
+        let format = Feature::RestoredPromotions.format();
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format })).unwrap();
+        create(&mut state, "c.jobs").unwrap();
+        for (version, replaces) in [("1", ""), ("2", "1")] {
+            let alone = Some(promotion("a.jobs", "script", "", version));
+            let promote = wire::PromoteCommand { tenant: "acme".into(), promotion: alone, undo: false };
+            run(&mut state, Command::Promote(promote)).unwrap();
+            let release = wire::ChangeAppCommand {
+                tenant: "acme".into(),
+                app: "search".into(),
+                change: wire::AppChange::Promote.into(),
+                version: Some(wire::AppVersion {
+                    version: version.into(),
+                    replaces: replaces.into(),
+                    queues: queues.iter().map(|queue| promotion(queue, "task", "search", version)).collect(),
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            run(&mut state, Command::ChangeApp(release)).unwrap();
+        }
+        let old = state.clone();
+        let mut backup = backup(&state, &QUEUE);
+        delete(&mut state, &QUEUE);
+        state.plan_promotions(&old, &mut backup);
+        restore(&mut state, 1, &backup);
+        assert_eq!(Vec::from_iter(state.promotions()), Vec::from_iter(old.promotions()));
+        assert_eq!(state.apps(), old.apps());
+    }
+}
+
+#[test]
 fn a_queue_returns_with_its_id_in_new_groups_although_commands_are_repeated() {
     let mut state = cluster();
     let old = state.clone();
