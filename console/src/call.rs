@@ -7,8 +7,10 @@ use antidote::Mutex;
 use arqon_admin::{Control, Progress, trace::EventPosition};
 use arqon_proto::{Need, wire};
 use arqon_sdk::Client;
+use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde_json::Value;
+use tokio::sync::watch;
 
 use crate::error::{Error, without_flags};
 use crate::nodes::{Connection, Nodes};
@@ -104,6 +106,7 @@ impl Parameters {
 /// An authenticated request.
 pub(crate) struct Call {
     pub parameters: Parameters,
+    pub headers: HeaderMap,
     /// Empty if the operation takes a JSON body.
     pub body: Bytes,
     pub token: String,
@@ -111,6 +114,7 @@ pub(crate) struct Call {
     pub connection: Arc<Connection>,
     pub nodes: Arc<Nodes>,
     pub warnings: Warnings,
+    pub stopping: watch::Receiver<bool>,
 }
 
 impl std::ops::Deref for Call {
@@ -159,6 +163,11 @@ pub(crate) use control;
 impl Call {
     pub(crate) fn client(&self) -> &Client {
         &self.connection.client
+    }
+
+    /// Returns when the console begins to stop.
+    pub(crate) async fn stopped(&self) {
+        _ = self.stopping.clone().wait_for(|is_stopping| *is_stopping).await;
     }
 
     /// The progress callback for operations of `arqon_admin`.

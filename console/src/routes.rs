@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use axum::extract::{RawPathParams, Request, rejection::RawPathParamsRejection};
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
 use axum::{Json, Router};
 use bytes::Bytes;
 use serde_json::{Map, Value};
+use tokio::sync::watch;
 
 use crate::api::{self, Reply};
 use crate::call::{Call, Parameters, Warnings};
@@ -25,15 +26,17 @@ struct Route {
     operation: Operation,
     nodes: Arc<Nodes>,
     codes: Arc<LoginCodes>,
+    stopping: watch::Receiver<bool>,
 }
 
-pub(crate) fn router(nodes: &Arc<Nodes>, codes: &Arc<LoginCodes>) -> Router {
+pub(crate) fn router(nodes: &Arc<Nodes>, codes: &Arc<LoginCodes>, stopping: &watch::Sender<bool>) -> Router {
     let mut router = assets::router();
     for operation in operations() {
         let method = operation.method.to_uppercase().parse::<Method>().ok().and_then(|it| it.try_into().ok());
         let method: MethodFilter = method.expect("only methods have an operationId");
         let path = format!("{API_PREFIX}{}", operation.path);
-        let route = Arc::new(Route { operation, nodes: nodes.clone(), codes: codes.clone() });
+        let route =
+            Arc::new(Route { operation, nodes: nodes.clone(), codes: codes.clone(), stopping: stopping.subscribe() });
         router =
             router.route(&path, on(method, move |path, request| async move { route.respond(path, request).await }));
     }
@@ -73,7 +76,7 @@ impl Route {
         }
         let token = match self.operation.id {
             "signIn" => {
-                self.read_members(body, &mut parameters).await?;
+                self.read_members(&head.headers, body, &mut parameters).await?;
                 return session::sign_in(&self.nodes, &self.codes, site, &parameters).await;
             }
             "signOut" => return Ok(session::sign_out(site)),
@@ -84,11 +87,20 @@ impl Route {
         let nodes = self.nodes.clone();
         let warnings = Warnings::default();
         let token = token.to_owned();
-        let mut call =
-            Call { parameters, body: Bytes::new(), token, control, connection, nodes, warnings: warnings.clone() };
+        let mut call = Call {
+            parameters,
+            headers: head.headers.clone(),
+            body: Bytes::new(),
+            token,
+            control,
+            connection,
+            nodes,
+            warnings: warnings.clone(),
+            stopping: self.stopping.clone(),
+        };
         match self.operation.id {
-            "submitJob" | "publishEvent" => call.body = body::read(body, Some(&call)).await?,
-            _ => self.read_members(body, &mut call.parameters).await?,
+            "submitJob" | "publishEvent" => call.body = body::read(&head.headers, body, Some(&call)).await?,
+            _ => self.read_members(&head.headers, body, &mut call.parameters).await?,
         }
         Ok(match api::dispatch(self.operation.id, call).await? {
             Reply::Json(status, mut document) => {
@@ -100,8 +112,13 @@ impl Route {
     }
 
     /// Adds the members of a JSON body to `parameters`.
-    async fn read_members(&self, body: axum::body::Body, parameters: &mut Parameters) -> Result<(), Error> {
-        let body = body::read(body, None).await?;
+    async fn read_members(
+        &self,
+        headers: &HeaderMap,
+        body: axum::body::Body,
+        parameters: &mut Parameters,
+    ) -> Result<(), Error> {
+        let body = body::read(headers, body, None).await?;
         let Some(known) = self.operation.members.as_ref().filter(|_| !body.is_empty()) else { return Ok(()) };
         let text = arqon_proto::decode_text(&body).map_err(|problem| Error::invalid("body", problem))?;
         let members: Map<String, Value> = serde_json::from_str(&text)

@@ -75,7 +75,7 @@ impl Console {
 
         let codes = Arc::<LoginCodes>::default();
         let stopping = watch::Sender::new(false);
-        let routes = TowerToHyperService::new(routes::router(&nodes, &codes));
+        let routes = TowerToHyperService::new(routes::router(&nodes, &codes, &stopping));
         let guard = Guard { url: config.url, scheme };
         let is_full = watch::Sender::new(false);
         let port = Port { guard, certificate, routes, stopping: stopping.subscribe(), is_full };
@@ -102,7 +102,7 @@ impl Console {
         format!("{}/#/login?code={}", self.url, self.codes.issue(token))
     }
 
-    /// Stops accepting connections, and gives the requests in progress some time to finish.
+    /// Stops accepting connections, ends the waits for jobs, and gives the requests in progress some time to finish.
     pub async fn shutdown(mut self) {
         self.stopping.send_replace(true);
         _ = timeout(SHUTDOWN_TIMEOUT, self.task.join_next()).await;

@@ -5,7 +5,6 @@ mod position_file;
 
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Once;
 use std::time::Duration;
 
 use arqon_proto::OUTCOME_HEADER;
@@ -260,12 +259,6 @@ pub(super) fn printable_payload(event: &Event) -> (&'static str, String) {
 
 /// Prints a job's result, or an empty line if it has none, so that the output lines up with the jobs.
 pub(super) fn print_result(result: Option<&Event>) -> Result<(), Failure> {
-    static WARNED: Once = Once::new();
-    if result.and_then(Event::handover).is_some() {
-        WARNED.call_once(|| {
-            eprintln!("arqon: warning: a job has handed over to another step; pass --pipeline for its final result");
-        });
-    }
     let text = result.map_or_else(String::new, |result| printable(&result.payload).1);
     output::line(text.strip_suffix('\n').unwrap_or(&text))
 }

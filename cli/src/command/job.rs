@@ -22,7 +22,7 @@ pub enum JobCommand {
     /// List the jobs of a queue, newest first
     #[command(after_help = "Examples:\n  arqon job list demo.jobs --state open\n  \
         arqon job list demo.jobs --state failed,dead --since 2h --where 'data.model == \"small\"'\n\n\
-        A page scans for at most 1 s, so it may be short or empty. If there is more, it ends with a cursor.")]
+        It scans until it has --limit jobs or none is left. If there may be more, it ends with a cursor.")]
     List(list::ListArgs),
     /// Show a job's state: what it is waiting for, its worker, its progress, its failed attempts and its result
     #[command(after_help = "Examples:\n  arqon job show demo.jobs/0/17\n  arqon job show demo.jobs --id order-17\n\n\
@@ -34,18 +34,21 @@ pub enum JobCommand {
     Logs(logs::LogsArgs),
     /// Print the results of the jobs that a follow-up job has waited for, in the order in which they were submitted
     #[command(after_help = "Example: arqon job results merge.jobs --id run-7 --json\n\n\
-        Prints one line per job, which is empty if the job has no result or has not ended.\n\
+        Prints one line per job, which is empty if the job has no successful result.\n\
+        Fails if a job has failed or has not ended. --json reports each job's outcome instead.\n\
         Results that are not UTF-8 are printed in base64.")]
     Results(results::ResultsArgs),
     /// Cancel a job: it is no longer delivered, and its result records the cancellation
     #[command(after_help = "Examples:\n  arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n  \
-        arqon job cancel demo.jobs --id order-17 --pipeline\n\n\
-        Fails if the job has already finished with another outcome.")]
+        arqon job cancel demo.jobs --id order-17\n\n\
+        If the job has handed over, this cancels its open steps and the members of their joins, except jobs that \
+        others may share. Fails if the job has already finished with another outcome.")]
     Cancel(cancel::CancelArgs),
     /// Submit failed and dead-lettered jobs again
     #[command(after_help = "Examples:\n  arqon job retry demo.jobs --state failed --since 2h --yes\n  \
         arqon job retry demo.jobs/0/17\n\n\
-        Each becomes a new job. Repeating the command does not retry the same job twice, as long as its queue \
+        Each becomes a new job. A pipeline resumes at its failed step, and a failed join at its failed members. \
+        Repeating the command does not retry the same job twice, as long as its queue \
         remembers job ids: for a day, or less if `arqon queue set --job-ids` is too low for its rate.")]
     Retry(retry::RetryArgs),
 }

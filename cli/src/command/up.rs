@@ -112,7 +112,7 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
         failure = keep_running(&mut cluster) => Err(failure),
         () = signals.wait() => Ok(()),
     };
-    drop(console);
+    console.shutdown().await;
     result.and(cluster.stop().await)
 }
 

@@ -4,7 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use arqon_admin::parse_time;
 use arqon_admin::trace::{EventPosition, Tree};
-use arqon_proto::{JOB_OPTIONS, JobOption, quantity::parse_span, wire};
+use arqon_proto::limits::HEADER_VALUE_SIZE_MAX;
+use arqon_proto::{JOB_ID_HEADER, JOB_OPTIONS, JobOption, quantity::parse_span, wire};
 use arqon_sdk::{Artifact, ArtifactReader, Consumer, ConsumerOptions, Event, From, NewEvent, Receipt};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
@@ -83,7 +84,34 @@ pub(super) fn take_event(call: &mut Call) -> Result<NewEvent, Error> {
         let (name, value) = header.split_once('=').ok_or_else(|| Error::invalid("header", "expected NAME=VALUE"))?;
         event = event.header(name, value);
     }
-    JOB_OPTIONS.iter().try_fold(event, |job, spec| with_option(call, job, spec.option))
+    JOB_OPTIONS.iter().try_fold(with_trace_context(call, event), |job, spec| with_option(call, job, spec.option))
+}
+
+fn has_header(event: &NewEvent, wanted: &str) -> bool {
+    event.headers.iter().any(|(name, _)| name == wanted)
+}
+
+/// Continues the request's W3C trace, unless the query names another. A context that cannot be stored is ignored.
+fn with_trace_context(call: &Call, event: NewEvent) -> NewEvent {
+    let text = |name: &str| {
+        let value = call.headers.get(name)?.to_str().ok()?;
+        (value.len() <= HEADER_VALUE_SIZE_MAX && !has_header(&event, name)).then_some(value)
+    };
+    match (text("traceparent"), text("tracestate")) {
+        (Some(parent), Some(state)) => event.traceparent(parent).header("tracestate", state),
+        (Some(parent), None) => event.traceparent(parent),
+        (None, _) => event,
+    }
+}
+
+/// The request's `Idempotency-Key` is the id of a job that has no other.
+fn with_idempotency_key(call: &Call, job: NewEvent) -> Result<NewEvent, Error> {
+    let Some(key) = call.headers.get("idempotency-key").filter(|_| !has_header(&job, JOB_ID_HEADER)) else {
+        return Ok(job);
+    };
+    let key = str::from_utf8(key.as_bytes()).map_err(|error| Error::invalid("Idempotency-Key", error))?;
+    // The standard quotes the key, and most clients do not.
+    Ok(job.job_id(key.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(key)))
 }
 
 fn with_option(call: &Call, job: NewEvent, option: JobOption) -> Result<NewEvent, Error> {
@@ -111,7 +139,9 @@ fn parse_timestamp(text: &str) -> Result<SystemTime, &'static str> {
 }
 
 pub(super) async fn write(call: &Call, topic: &str, event: NewEvent) -> Result<Receipt, Error> {
-    let published = call.connection.producer(topic).await?.publish(event).await;
+    let producer = call.connection.producer(topic).await?;
+    let event = if producer.takes_jobs() { with_idempotency_key(call, event)? } else { event };
+    let published = producer.publish(event).await;
     Ok(published.inspect_err(|_| call.connection.forget_producer(topic))?)
 }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use arqon_admin::trace::{EventPosition, SourceFilter, find_dead_letter, find_result, find_retry};
-use arqon_proto::wire::{self, JobState, frame::Body};
+use arqon_proto::wire::{self, JobState, PipelineState, frame::Body};
 use arqon_proto::{Need, Verb, decode_stamps, provenance::HANDOVER_SCHEMA, quantity::parse_span};
 use arqon_sdk::{Event, JobFilter, JobHandle, JobOutcome, JobPage, Outcome};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Reply, documents, events, pipelines};
 use crate::call::Call;
@@ -19,6 +19,8 @@ use crate::protobuf::to_json;
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Once the console stops, a submission responds within this time, even if the nodes do not.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The jobs of a join that its follow-up lists.
 const JOINED_COUNT_MAX: usize = 200;
@@ -40,6 +42,7 @@ pub(super) fn named(call: &Call) -> Result<JobHandle, Error> {
 pub(super) async fn submit(mut call: Call) -> Result<Reply, Error> {
     let job = events::take_event(&mut call)?;
     let wait = wait_time(&call)?;
+    let follows = pipelines::is_followed(&call)?;
     let topic = call.required("topic")?;
     if !call.connection.producer(topic).await?.takes_jobs() {
         // The topic may be re-created as a queue.
@@ -48,7 +51,16 @@ pub(super) async fn submit(mut call: Call) -> Result<Reply, Error> {
     }
     let receipt = events::write(&call, topic, job).await?;
     // The job is stored, so the response must not be an error: the client would submit it again.
-    let report = call.warnings.ok("the job's state", report(&call, &call.client().job(&receipt), wait).await);
+    let job = call.client().job(&receipt);
+    let stopped = async {
+        call.stopped().await;
+        sleep(STOP_TIMEOUT).await;
+    };
+    let report = tokio::select! {
+        report = report(&call, &job, wait, follows) => report,
+        () = stopped => Err(Error::with_code("TIMED_OUT", "the console is stopping")),
+    };
+    let report = call.warnings.ok("the job's state", report);
     let position = format!("{topic}/{}/{}", receipt.partition, receipt.offset);
     let mut document = report.unwrap_or_else(|| json!({ "position": position, "state": "unknown", "ended": false }));
     document["duplicate"] = receipt.is_duplicate().into();
@@ -56,7 +68,7 @@ pub(super) async fn submit(mut call: Call) -> Result<Reply, Error> {
 }
 
 pub(super) async fn get(call: Call) -> Result<Value, Error> {
-    report(&call, &named(&call)?, wait_time(&call)?).await
+    report(&call, &named(&call)?, wait_time(&call)?, pipelines::is_followed(&call)?).await
 }
 
 fn has_ended(job: &wire::JobDescription) -> bool {
@@ -67,11 +79,20 @@ fn is_done_for_a_group(job: &wire::JobDescription) -> bool {
     job.groups.iter().any(|group| group.state() == JobState::Done)
 }
 
-/// Waits until the job has ended. Returns its result if that arrives as part of the wait.
-async fn wait(job: &JobHandle, topic: &wire::TopicDescription) -> Result<Option<Event>, Error> {
+/// Waits until the deadline, or until the console stops. `None` if `waiting` has not finished by then.
+async fn until<T>(call: &Call, deadline: Instant, waiting: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        finished = waiting => Some(finished),
+        () = sleep_until(deadline) => None,
+        () = call.stopped() => None,
+    }
+}
+
+/// Waits until this step has ended. Returns its result if that arrives as part of the wait.
+pub(super) async fn wait(job: &JobHandle, topic: &wire::TopicDescription) -> Result<Option<Event>, Error> {
     // The SDK would load a large result, of up to 1 GiB, into memory.
     if !topic.queue.as_ref().is_some_and(|queue| queue.large_payloads)
-        && let Ok(JobOutcome::Result(result)) = job.result().await
+        && let Ok(JobOutcome::Result(result)) = job.step_result().await
     {
         // The worker acknowledges the job after it has written the result.
         let is_settled = |job: wire::JobDescription| has_ended(&job) || is_done_for_a_group(&job);
@@ -108,10 +129,11 @@ pub(super) fn origin(job: &wire::JobDescription) -> EventPosition {
     EventPosition { topic: job.topic.clone(), partition: job.partition, offset: job.offset }
 }
 
-async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Result<Value, Error> {
+async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>, follows: bool) -> Result<Value, Error> {
+    let deadline = wait_time.map(|time| Instant::now() + time);
     let topic = call.client().describe_topic(job.location().0).await?;
-    let mut found = match wait_time {
-        Some(time) => timeout(time, wait(job, &topic)).await.unwrap_or(Ok(None))?,
+    let mut found = match deadline {
+        Some(deadline) => until(call, deadline, wait(job, &topic)).await.unwrap_or(Ok(None))?,
         None => None,
     };
     let description = job.describe().await?;
@@ -138,8 +160,6 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         let jobs = joined.jobs.iter().map(|(partition, offset)| format!("{}/{partition}/{offset}", joined.topic));
         json!({ "count": joined.jobs.len(), "jobs": Vec::from_iter(jobs.take(JOINED_COUNT_MAX)) })
     });
-    let has_handed_over = found.as_ref().is_some_and(|result| &*result.schema == HANDOVER_SCHEMA);
-    let pipeline = if has_handed_over { Some(pipelines::follow(call, job).await) } else { None };
     let summary = wire::JobSummary {
         state: description.state,
         result: found.as_ref().map(|result| wire::ResultSummary {
@@ -148,7 +168,7 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         }),
         ..Default::default()
     };
-    Ok(json!({
+    let mut document = json!({
         "position": position.to_string(),
         "state": JobPage::state_name(&summary),
         "ended": found.is_some() || has_ended(&description),
@@ -159,8 +179,34 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         "retry_of": description.retry_of.map(|offset| at_offset(&position, offset).to_string()),
         "run_us": run_us.map(documents::int64),
         "joined": joined,
-        "pipeline": pipeline.as_ref().map(pipelines::summary),
-    }))
+        "handover": null,
+        "pipeline": null,
+    });
+    if found.is_some_and(|result| &*result.schema == HANDOVER_SCHEMA && result.outcome().is_success()) {
+        add_pipeline(call, job, &mut document, deadline, follows).await;
+    }
+    Ok(document)
+}
+
+/// Adds the pipeline of a job that has handed over. If it `follows`, the job takes the last step's state and result.
+async fn add_pipeline(call: &Call, job: &JobHandle, document: &mut Value, deadline: Option<Instant>, follows: bool) {
+    if let Some(deadline) = deadline.filter(|_| follows)
+        && let Some(waited) = until(call, deadline, pipelines::wait(call, job)).await
+    {
+        call.warnings.ok("its last step", waited);
+    }
+    let pipeline = call.warnings.ok("its pipeline", job.pipeline().await);
+    let has_ended = pipeline.as_ref().is_some_and(|pipeline| pipeline.state() != PipelineState::Open);
+    let pipeline = pipeline.unwrap_or_default();
+    document["pipeline"] = pipelines::summary(&pipeline);
+    document["handover"] = document["result"].clone();
+    if follows {
+        let result = call.warnings.ok("the job's result", pipelines::result(call, &pipeline).await).flatten();
+        document["result"] = result.as_ref().map(documents::event).into();
+        document["ended"] = has_ended.into();
+        document["state"] =
+            JobPage::state_name(&wire::JobSummary { pipeline: Some(pipeline), ..Default::default() }).into();
+    }
 }
 
 fn at_offset(job: &EventPosition, offset: u64) -> EventPosition {
@@ -191,7 +237,8 @@ async fn search_retry(call: &Call, job: &EventPosition, result: &Event) -> Resul
             // The id has the original offset, or in older records that of the delivery.
             for offset in BTreeSet::from([cause.offset, job.offset]) {
                 let job_id = Some(format!("retry-{}-{offset}", job.partition));
-                let filter = JobFilter { job_id, since: Some(before(result.time_ms)), ..Default::default() };
+                let filter =
+                    JobFilter { job_id, since: Some(before(result.time_ms)), step_only: true, ..Default::default() };
                 if let Some(retry) = client.list_jobs(&job.topic, &filter, 1, None).await?.jobs.pop() {
                     return Ok(Some(EventPosition { partition: retry.partition, ..at_offset(job, retry.offset) }));
                 }
@@ -219,8 +266,10 @@ pub(super) async fn log(call: Call) -> Result<Value, Error> {
 }
 
 pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
-    match named(&call)?.cancel(call.text("reason")).await? {
+    let job = named(&call)?;
+    match job.cancel(call.text("reason")).await? {
         true => Ok(json!({})),
+        false if pipelines::has_handed_over(&job).await? => pipelines::cancel(call).await.map(|_| json!({})),
         false => Err(Error::with_code("FAILED", "the job has already ended")),
     }
 }
@@ -235,6 +284,13 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let since_ms = events::read(&call, &position).await?.map_or(0, |input| input.time_ms);
     let result =
         result(&call, &position, &client.describe_topic(topic).await?.results_topic, since_ms, &|_| true).await?;
+    if result.as_ref().is_some_and(|result| result.handover().is_some()) {
+        let count = match job.pipeline().await?.state() {
+            PipelineState::Open | PipelineState::Succeeded if description.latest_run.is_some() => 0,
+            _ => pipelines::retry_steps(&call, &job).await?,
+        };
+        return Ok(json!({ "position": position.to_string(), "duplicate": count == 0 }));
+    }
     let failed = result.filter(|result| matches!(result.outcome(), Outcome::Failed | Outcome::DeadLettered));
     let failed = match (failed, description.latest_run) {
         (Some(failed), _) => failed,
@@ -243,7 +299,7 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     };
     let delivered_at = failed.cause.as_ref().map_or(position.offset, |cause| cause.offset);
     let expression = Some(format!("event.partition == {} && event.offset == {delivered_at}", position.partition));
-    let filter = JobFilter { expression, since: Some(before(since_ms)), ..Default::default() };
+    let filter = JobFilter { expression, since: Some(before(since_ms)), step_only: true, ..Default::default() };
     let selected = client.failed_jobs(topic, &filter).await?.refire(true);
     if selected.may_have_fired() > 0 && !call.flag("refire")? {
         return Err(Error::invalid("refire", "is required, because the job may have fired"));

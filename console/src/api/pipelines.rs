@@ -2,13 +2,14 @@
 
 use std::collections::HashSet;
 
+use arqon_admin::trace::EventPosition;
 use arqon_proto::wire::{Pipeline, PipelineState, PipelineStep};
 use arqon_proto::{Need, Verb};
-use arqon_sdk::{CancelledPipeline, JobHandle, JobPage, Skipped};
+use arqon_sdk::{CancelledPipeline, Event, JobHandle, JobPage, Skipped};
 use serde_json::{Value, json};
 
 use super::documents::{int64, optional};
-use super::jobs;
+use super::{events, jobs};
 use crate::call::Call;
 use crate::error::Error;
 
@@ -52,9 +53,41 @@ pub(super) fn summary(pipeline: &Pipeline) -> Value {
     })
 }
 
-/// The pipeline of `job`. If it cannot be followed, its state is unknown.
-pub(super) async fn follow(call: &Call, job: &JobHandle) -> Pipeline {
-    call.warnings.ok("its pipeline", job.pipeline().await).unwrap_or_default()
+/// Whether the request goes by the last step of a job that has handed over.
+pub(super) fn is_followed(call: &Call) -> Result<bool, Error> {
+    Ok(call.parse("pipeline", str::parse::<bool>)?.unwrap_or(true))
+}
+
+pub(super) async fn has_handed_over(job: &JobHandle) -> Result<bool, Error> {
+    let pipeline = job.pipeline().await?;
+    Ok(pipeline.steps.first().and_then(|step| step.result.as_ref()).is_some_and(|result| result.handover))
+}
+
+/// Waits until the pipeline of `job` is no longer open.
+pub(super) async fn wait(call: &Call, job: &JobHandle) -> Result<(), Error> {
+    let mut step = job.clone();
+    loop {
+        let pipeline = step.pipeline().await?;
+        let Some(open) = pipeline.steps.last().filter(|_| pipeline.state() == PipelineState::Open) else {
+            return Ok(());
+        };
+        step = job.step(open);
+        let topic = call.client().describe_topic(&open.topic).await?;
+        jobs::wait(&step, &topic).await?;
+    }
+}
+
+/// The result of the last step, if the pipeline has ended with one.
+pub(super) async fn result(call: &Call, pipeline: &Pipeline) -> Result<Option<Event>, Error> {
+    let Some(last) = pipeline.steps.last() else { return Ok(None) };
+    let Some(result) = last.result.as_ref().filter(|result| !result.handover) else { return Ok(None) };
+    let topic = call.client().describe_topic(&last.topic).await?.results_topic.clone();
+    let mut event =
+        events::read(call, &EventPosition { topic, partition: last.partition, offset: result.offset }).await?;
+    if let Some(event) = &mut event {
+        events::load_payload(call, event).await;
+    }
+    Ok(event)
 }
 
 /// Walks a pipeline and the members of its joins, depth first.
@@ -147,7 +180,13 @@ pub(super) async fn warn_of_pins(call: &Call, failed: &arqon_sdk::FailedJobs) ->
 
 pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     call.require(Need::Topic(Verb::Publish, call.required("topic")?)).await?;
-    let failed = call.client().failed_steps(&jobs::named(&call)?).await?.refire(true);
+    let changed = retry_steps(&call, &jobs::named(&call)?).await?;
+    Ok(json!({ "changed": changed }))
+}
+
+/// Resumes a failed pipeline, and returns the number of new jobs.
+pub(super) async fn retry_steps(call: &Call, job: &JobHandle) -> Result<u64, Error> {
+    let failed = call.client().failed_steps(job).await?.refire(true);
     if failed.may_have_fired() > 0 && !call.flag("refire")? {
         return Err(Error::invalid("refire", "is required, because a failed step may have fired"));
     }
@@ -156,9 +195,8 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
         return Err(Error::with_code("FAILED", skipped.as_deref().unwrap_or("only a failed pipeline can be retried")));
     }
     skipped.into_iter().for_each(|text| call.warnings.add(text));
-    warn_of_pins(&call, &failed).await?;
-    let changed = failed.retry().await?;
-    Ok(json!({ "changed": changed }))
+    warn_of_pins(call, &failed).await?;
+    Ok(failed.retry().await?)
 }
 
 /// Cancels the open steps of a pipeline. It is an error if one of its own may still run.

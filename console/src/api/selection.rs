@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_admin::parse_past_time;
 use arqon_proto::limits::JOB_LIST_COUNT_MAX;
-use arqon_proto::wire::{JobState, JobSummary};
+use arqon_proto::wire::{JobState, JobSummary, ResultSummary};
 use arqon_proto::{Need, Verb};
-use arqon_sdk::{FailedJobs, JobFilter, JobHandle, JobPage};
+use arqon_sdk::{JobFilter, JobHandle, JobPage};
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
@@ -39,6 +39,7 @@ fn filter(call: &Call) -> Result<JobFilter, Error> {
         since: call.parse("since", parse_past_time)?,
         until: call.parse("until", parse_past_time)?,
         expression: text("where"),
+        step_only: !pipelines::is_followed(call)?,
         ..Default::default()
     };
     Ok(call.all("state").flat_map(|names| names.split(',')).try_fold(filter, JobFilter::state)?)
@@ -58,24 +59,13 @@ fn warn_of(call: &Call, filter_error: Option<&str>) {
     }
 }
 
-/// One page of the jobs that match. With `pipeline`, states and outcomes are those of the last step.
+/// One page of the jobs that match.
 async fn read_page(call: &Call, filter: &JobFilter, limit: u32, cursor: Option<&str>) -> Result<JobPage, Error> {
-    let topic = call.required("topic")?;
-    if !call.flag("pipeline")? {
-        return Ok(call.client().list_jobs(topic, filter, limit, cursor).await?);
-    }
-    let (page, unknown_count) = call.client().list_pipelines(topic, filter, limit, cursor).await?;
-    if unknown_count > 0 {
+    let page = call.client().list_jobs(call.required("topic")?, filter, limit, cursor).await?;
+    if page.unknown_count > 0 {
         call.warnings.add("jobs whose final outcome is unknown are left out");
     }
     Ok(page)
-}
-
-async fn select_failed(call: &Call, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
-    match call.flag("pipeline")? {
-        true => Ok(call.client().failed_pipelines(topic, filter).await?),
-        false => Ok(call.client().failed_jobs(topic, filter).await?),
-    }
 }
 
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
@@ -89,7 +79,7 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
         let results_topic = &call.client().describe_topic(topic).await?.results_topic;
         for (name, topic) in [("input", topic), ("result", results_topic)] {
             let slots = BTreeMap::from_iter(page.jobs.iter().zip(&mut rows).filter_map(|(job, row)| {
-                let offset = if name == "input" { job.current_offset } else { job.result.as_ref()?.offset };
+                let offset = if name == "input" { job.current_offset } else { own_result(job)?.offset };
                 Some(((job.partition, offset), &mut row[name]))
             }));
             let read = timeout(PREVIEW_TIMEOUT, read_previews(&call, topic, slots, size as usize)).await;
@@ -98,6 +88,11 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
         }
     }
     Ok(json!({ "jobs": rows, "cursor": page.cursor }))
+}
+
+/// The job's result, unless its outcome is that of a later step.
+fn own_result(job: &JobSummary) -> Option<&ResultSummary> {
+    job.result.as_ref().filter(|_| job.pipeline.is_none())
 }
 
 /// Fills each slot with the start of the event at its partition and offset, if that is retained.
@@ -137,8 +132,8 @@ fn summary(topic: &str, job: &JobSummary) -> Value {
         "attempt": result.map_or(0, |result| result.attempt).max(job.attempt),
         "worker": optional(result.map_or(&job.worker, |result| &result.operator_id)),
         "progress": job.progress.as_ref().map(to_json),
-        "ended_ms": result.map(|result| int64(result.time_ms)),
-        "error": result.map(|result| optional(&result.error)),
+        "ended_ms": JobPage::result(job).map(|result| int64(result.time_ms)),
+        "error": JobPage::result(job).map(|result| optional(&result.error)),
     });
     put_bytes(&mut document, "key", &job.key);
     document
@@ -149,12 +144,10 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let is_confirmed = call.flag("confirm")?;
     let (filter, until) = bounded_filter(&call)?;
     call.require(Need::Topic(Verb::Publish, topic)).await?;
-    let failed = select_failed(&call, topic, &filter).await?.refire(call.flag("refire")?);
+    let failed = call.client().failed_jobs(topic, &filter).await?.refire(call.flag("refire")?);
     warn_of(&call, failed.filter_error());
     pipelines::skipped_text(failed.skipped(), "retried").into_iter().for_each(|text| call.warnings.add(text));
-    if call.flag("pipeline")? {
-        pipelines::warn_of_pins(&call, &failed).await?;
-    }
+    pipelines::warn_of_pins(&call, &failed).await?;
     let changed = if is_confirmed { failed.retry().await? } else { 0 };
     Ok(
         json!({ "matched": failed.count(), "may_have_fired": failed.may_have_fired(), "changed": changed, "until": until }),
@@ -163,10 +156,11 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
 
 /// Returns whether anything was cancelled.
 async fn cancel_one(call: Arc<Call>, job: JobHandle) -> Result<bool, Error> {
-    match call.flag("pipeline")? {
-        true => Ok(pipelines::cancel_steps(&call, &job).await?.count > 0),
-        false => Ok(job.cancel(call.text("reason")).await?),
+    // Only the explicit option also cancels the members of a selected follow-up.
+    if !call.flag("pipeline")? && job.cancel(call.text("reason")).await? {
+        return Ok(true);
     }
+    Ok(pipelines::is_followed(&call)? && pipelines::cancel_steps(&call, &job).await?.count > 0)
 }
 
 pub(super) async fn cancel(call: Call) -> Result<Value, Error> {

@@ -2127,6 +2127,8 @@ pub struct ListJobs {
     pub final_outcomes: bool,
     #[prost(enumeration = "PipelineState", repeated, tag = "17")]
     pub final_states: ::prost::alloc::vec::Vec<i32>,
+    #[prost(enumeration = "JobState", repeated, tag = "18")]
+    pub states_without_handovers: ::prost::alloc::vec::Vec<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobList {

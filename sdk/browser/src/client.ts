@@ -38,7 +38,7 @@ export interface PublishOptions {
 }
 
 export interface ResultOptions {
-  /** If the job hands over to another, waits for the result of the last step instead of returning the reference. */
+  /** A job that hands over has the result of its last step. `false` returns its own, which refers to the next step. */
   pipeline?: boolean;
   signal?: AbortSignal;
 }
@@ -102,7 +102,7 @@ export class Client {
   }
 
   /** Like `submit`, for a job that was published earlier, for example before the page was reloaded. */
-  async result(job: Receipt, { pipeline, signal }: ResultOptions = {}): Promise<BusEvent> {
+  async result(job: Receipt, { pipeline = true, signal }: ResultOptions = {}): Promise<BusEvent> {
     const result = await (pipeline ? this.results.finalOf(job, signal) : this.results.of(job, signal));
     const location = `${job.topic}/${job.partition}/${job.offset}`;
     if (!result) throw new BusError("NO_RESULT", `the job ${location} has ended without a result`);

@@ -196,7 +196,7 @@ test("wrong content, a wrong name and a missing artifacts topic are errors", { s
   for (const [index, pattern] of expected.entries()) assert.match(errors[index], pattern);
 });
 
-test("a page waits for the last step of a Python pipeline if it asks to", withPython, async () => {
+test("a page waits for the last step of a Python pipeline unless it asks for the first", withPython, async () => {
   await python(`
     from arqonbus import App, Call
     app = App()
@@ -211,9 +211,9 @@ test("a page waits for the last step of a Python pipeline if it asks to", withPy
   const results = await bus.evaluate(async (bus) => {
     const job = (offset: number): Library.Receipt => ({ topic: "down.jobs", partition: 0, offset });
     return [
-      (await bus.result(job(0))).schema,
-      (await bus.result(job(0), { pipeline: true })).text(),
-      await bus.result(job(1), { pipeline: true }).catch((error: unknown) => (error as Library.BusError).code),
+      (await bus.result(job(0), { pipeline: false })).schema,
+      (await bus.result(job(0))).text(),
+      await bus.result(job(1)).catch((error: unknown) => (error as Library.BusError).code),
     ];
   });
   assert.deepEqual(results, ["arqonbus.handover.v1", "7", "JOB_FAILED"]);

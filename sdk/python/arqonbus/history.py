@@ -23,7 +23,8 @@ CONVERTED_SIZE_MAX = 32 << 20
 EMPTY_COUNT_MAX = 1 << 20
 """Limits the lists that an array without elements becomes."""
 PAYLOADS = ("input", "result", "final_result")
-PIPELINE_COLUMNS = ("final_outcome", "final_result", "final_error", "last_step")
+FINAL_COLUMNS = {"outcome": "final_outcome", "result": "final_result", "error": "final_error"}
+"""Columns of a job, each with the same column of its last step."""
 
 
 class History:
@@ -33,7 +34,7 @@ class History:
     """
 
     def __init__(
-        self, connection: Connection, topic: str, since_ms: int, until_ms: int | None, pipeline: bool = False
+        self, connection: Connection, topic: str, since_ms: int, until_ms: int | None, pipeline: bool | None
     ) -> None:
         """Use `BusClient.history`."""
         try:
@@ -41,7 +42,7 @@ class History:
         except ImportError:
             raise ImportError("history needs pyarrow: pip install pyarrow") from None
         self._connection, self._times = connection, (since_ms, until_ms)
-        self._pipeline = pipeline
+        self._follows, self._has_both = pipeline is not False, bool(pipeline)
         self._queue = check_queue(connection.core.describe_topic(topic).wait())
         text, integer = arrow.large_string(), arrow.int64()
         self.schema = arrow.schema(
@@ -63,13 +64,14 @@ class History:
                 "handed_to": text,
                 "retry_of": integer,
             }
-            | dict.fromkeys(PIPELINE_COLUMNS if pipeline else (), text)
+            | dict.fromkeys(FINAL_COLUMNS.values() if self._has_both else (), text)
+            | ({"last_step": text} if self._follows else {})
         )
 
     def __iter__(self) -> Iterator[Any]:
         for partition in range(self._queue.partition_count):
             reader = _core.History.open(self._connection.core, self._queue.name, partition, *self._times).wait()
-            while (columns := reader.next(self._pipeline).wait()) is not None:
+            while (columns := reader.next(self._follows).wait()) is not None:
                 yield from self._batches(columns)
 
     def _batches(self, columns: dict[str, list[Any]]) -> Iterator[Any]:
@@ -82,9 +84,13 @@ class History:
                     if type(column[count]) is _core.Event:
                         column[count] = self._text_of(column[count])
                         size += len(column[count])
-                if self._pipeline and columns["final_outcome"][count] is None:
-                    for name in "outcome", "result", "error":
-                        columns[f"final_{name}"][count] = columns[name][count]
+                has_handed_over = columns["final_outcome"][count] is not None
+                if self._has_both and not has_handed_over:
+                    for own, final in FINAL_COLUMNS.items():
+                        columns[final][count] = columns[own][count]
+                elif has_handed_over and not self._has_both:
+                    for own, final in FINAL_COLUMNS.items():
+                        columns[own][count] = columns[final][count]
                 count += 1
             yield self._arrow.RecordBatch.from_pydict(
                 {name: columns[name][:count] for name in self.schema.names}, self.schema
@@ -158,11 +164,11 @@ class HistoryMixin:
         *,
         since: datetime | timedelta | None = None,
         until: datetime | timedelta | None = None,
-        pipeline: bool = False,
+        pipeline: bool | None = None,
     ) -> History:
         """Returns the retained and archived jobs of a queue with their results. See `History`. Requires pyarrow.
 
-        `since` and `until` select by submission time; a `timedelta` means that long ago. `pipeline` adds columns with
-        the outcome and result of each job's last step.
+        `since` and `until` select by submission time; a `timedelta` means that long ago. A job that has handed over
+        has the outcome, result and error of its last step. With `pipeline=False` it has its own, and with `True` both.
         """
         return History(self._connection, topic, time_ms("since", since) or 0, time_ms("until", until), pipeline)

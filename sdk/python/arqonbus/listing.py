@@ -42,7 +42,7 @@ class JobFilter(TypedDict, total=False):
     filter: str
     """A CEL expression over `event` and `data` (the payload), such as `data.epochs > 1`."""
     pipeline: bool
-    """Follows handovers, so that `state` applies to each job's last step."""
+    """By default, a job that has handed over has the state of its last step. `False` looks only at the job itself."""
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,10 @@ class ListedJob:
     partition: int
     offset: int
     state: str
-    """Its outcome, or its state if it has no result. See `JobFilter.state`; it may also be `ending` or `gone`."""
+    """Its outcome, or its state if it has no result. See `JobFilter.state`; it may also be `ending` or `gone`.
+
+    After a handover, this, `ended_ms` and `error` are those of the last step, and the state may be `unknown`.
+    """
     job_id: str
     key: bytes
     time_ms: int
@@ -71,9 +74,9 @@ class ListedJob:
     retry_of: int | None = None
     """The offset of the run that it retries."""
     final_state: str | None = None
-    """With `pipeline=True`: the state of its last step, which may be the job itself, or `unknown`."""
+    """As `state`, but `unknown` also if it has ended without a result. `None` with `pipeline=False`."""
     last_step: PipelineStep | None = None
-    """With `pipeline=True`, if it has handed over."""
+    """Set if it has handed over."""
 
 
 class JobPage(NamedTuple):
@@ -181,7 +184,7 @@ def _plain(options: JobFilter) -> dict[str, Any]:
         "since_ms": time_ms("since", options.get("since")),
         "until_ms": time_ms("until", options.get("until")),
         "expression": options.get("filter"),
-        "pipeline": bool(options.get("pipeline")),
+        "pipeline": bool(options.get("pipeline", True)),
     }
 
 
@@ -259,8 +262,8 @@ class ListingMixin:
     def failed_jobs(self, topic: str, *, refire: bool = False, **options: Unpack[JobFilter]) -> FailedJobs:
         """Selects the jobs that match a `JobFilter` and whose latest run failed or was dead-lettered, for `retry()`.
 
-        Jobs of an exclusive queue that may have fired are left out, unless `refire` is set. With `pipeline=True`, it
-        selects the `failed_steps` of each matching job.
+        Jobs of an exclusive queue that may have fired are left out, unless `refire` is set. For a job that has
+        handed over, or is the follow-up of a join, it selects the `failed_steps`, unless `pipeline` is `False`.
         """
         return FailedJobs(
             _core.failed_jobs(self._connection.core, topic, _plain(options), refire).wait(), topic, refire

@@ -55,7 +55,7 @@ async def retry_steps(
         (steps,) = await gather([_core.FailedJobs.unfinished(client, topic, partition, offsets, refire)])
         warn_of_fired(topic, steps.may_have_fired, refire)
         (pins,) = await gather([steps.pins()])
-        warn_of_pins(pins, "`arqon job retry --pipeline --live`")
+        warn_of_pins(pins, "`arqon job retry --live`")
         await gather([steps.retry(False)])
     except BusError as problem:
         if problem.retryable or isinstance(problem, UnknownOutcome):

@@ -151,7 +151,7 @@ class SweepBase(ABC):
         """By the numbers of waiting jobs. The outcomes of earlier runs arrive in any order."""
         self._outdated_ids: set[str] | None = None
         self._occurrences: Counter[str] = Counter()
-        self._client, self._listing = core, Pager(topic, None, {})
+        self._client, self._listing = core, Pager(topic, None, {"pipeline": False})
         self._listed: dict[str, tuple[int, int]] = {}
         """The latest runs of the jobs of this name, and of unlinked retries, by id, as far as they are listed."""
         self._listed_ms: dict[tuple[int, int], int] = {}
@@ -386,7 +386,7 @@ class SweepBase(ABC):
         return pager.advance((jobs, cursor, filter_error, 0)).jobs
 
     def _is_outdated(self, run: ListedJob) -> bool:
-        if run.state == "succeeded":
+        if run.state == "succeeded" or run.last_step:
             return run.final_state in FAILED or self._operator_version not in (None, run.operator_version)
         return run.state in FAILED
 
@@ -554,7 +554,7 @@ class SweepBase(ABC):
 
     async def _retry_candidates(self) -> set[str]:
         """The ids of the jobs whose latest run has failed, or has a result of another version than the one wanted."""
-        wanted: JobFilter = {"state": FAILED + ["succeeded"] * bool(self._operator_version), "pipeline": True}
+        wanted: JobFilter = {"state": FAILED + ["succeeded"] * bool(self._operator_version)}
         if not self._awaits_listed:
             wanted["since"] = timedelta(days=1)
         pager, outdated, latest_runs = Pager(self.topic, None, wanted), set(), dict(self._listed)

@@ -116,7 +116,7 @@ impl JobHandle {
         Ok(Pending::new(async move {
             let own = match known {
                 Some(own) => own,
-                None => job.result().await?,
+                None => job.step_result().await?,
             };
             let waited = if timeout.is_zero() { None } else { within(timeout, job.follow(own.clone(), true)).await };
             let (step, outcome) = match waited {
@@ -130,7 +130,7 @@ impl JobHandle {
 
 /// How a job ended after any handovers, and the operator version of its own result.
 pub async fn final_outcome(job: &arqon_sdk::JobHandle) -> Result<(Ended, Option<String>), Error> {
-    let mut outcome = job.result().await?;
+    let mut outcome = job.step_result().await?;
     let version = outcome.result().and_then(|result| result.operator_version()).map(str::to_owned);
     if outcome.result().is_some_and(|result| result.handover().is_some()) {
         outcome = Box::pin(job.follow(outcome, true)).await?.1.unwrap_or(JobOutcome::Gone);

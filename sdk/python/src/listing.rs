@@ -37,6 +37,7 @@ impl Filter {
             since: self.since_ms.map(time),
             until: self.until_ms.map(time),
             expression: self.expression,
+            step_only: !self.pipeline,
             ..Default::default()
         };
         self.states.iter().try_fold(filter, |filter, name| filter.state(name))
@@ -67,7 +68,8 @@ impl ListedJob {
     fn new(job: wire::JobSummary, is_followed: bool) -> Self {
         let final_state = is_followed.then(|| JobPage::final_state_name(&job));
         let state = JobPage::state_name(&job);
-        let ended_ms = job.result.as_ref().map(|result| result.time_ms);
+        let ended_ms = JobPage::result(&job).map(|result| result.time_ms);
+        let error = JobPage::result(&job).map(|result| result.error.clone()).unwrap_or_default();
         let result = job.result.unwrap_or_default();
         Self {
             partition: job.partition,
@@ -81,7 +83,7 @@ impl ListedJob {
             progress: job.progress.map(Progress),
             ended_ms,
             operator_version: result.operator_version,
-            error: result.error,
+            error,
             latest_run: job.latest_run,
             retry_of: job.retry_of,
             final_state,
@@ -101,13 +103,9 @@ pub fn list_jobs(
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
         let follows = filter.pipeline;
-        let filter = filter.checked()?;
-        let (page, unknown_count) = match follows {
-            true => client.list_pipelines(&topic, &filter, limit, cursor.as_deref()).await?,
-            false => (client.list_jobs(&topic, &filter, limit, cursor.as_deref()).await?, 0),
-        };
+        let page = client.list_jobs(&topic, &filter.checked()?, limit, cursor.as_deref()).await?;
         let jobs: Vec<_> = page.jobs.into_iter().map(|job| ListedJob::new(job, follows)).collect();
-        Ok((jobs, page.cursor, page.filter_error, unknown_count))
+        Ok((jobs, page.cursor, page.filter_error, page.unknown_count))
     }))
 }
 
@@ -121,11 +119,7 @@ pub fn job_by_id(client: &Client, topic: String, job_id: String) -> PyResult<Pen
 pub fn failed_jobs(client: &Client, topic: String, filter: Filter, refire: bool) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
-        let failed = if filter.pipeline {
-            client.failed_pipelines(&topic, &filter.checked()?).await?
-        } else {
-            client.failed_jobs(&topic, &filter.checked()?).await?
-        };
+        let failed = client.failed_jobs(&topic, &filter.checked()?).await?;
         Ok(FailedJobs(ProcessLocal::new(failed.refire(refire))))
     }))
 }

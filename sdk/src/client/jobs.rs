@@ -13,7 +13,8 @@ use crate::{
 
 impl Client {
     /// Lists up to `limit` (1 to 1,000) jobs of `topic`, newest first: by the time they ended if the filter has
-    /// outcomes, and otherwise by the time they were submitted or became due.
+    /// outcomes, and otherwise by the time they were submitted or became due. A job that has handed over comes with its
+    /// `pipeline`, unless the filter is [`JobFilter::step_only`].
     ///
     /// A page scans for about one second at most. Pass its cursor to get the next page, until there is no cursor. If a
     /// partition runs out of time, its later pages may have jobs that are newer than some already returned.
@@ -36,7 +37,10 @@ impl Client {
         limit: u32,
         cursor: Option<&str>,
     ) -> Result<JobPage, Error> {
-        Ok(listing::list(self.router(), filter.request(topic, limit)?, cursor).await?.0)
+        match filter.step_only {
+            true => listing::list(self.router(), filter.request(topic, limit)?, cursor).await,
+            false => self.list_pipelines(topic, filter, limit, cursor).await,
+        }
     }
 
     /// Finds the latest run of the job with this id. A recent id is found at once. For an older or unknown id, all

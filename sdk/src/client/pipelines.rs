@@ -89,35 +89,44 @@ fn final_outcome(pipeline: &Pipeline) -> wire::Outcome {
     pipeline.steps.last().and_then(|step| step.result.as_ref()).map(wire::ResultSummary::outcome).unwrap_or_default()
 }
 
+/// Whether the pipeline is one job that has neither handed over nor waited for others.
+fn is_single_job(pipeline: &Pipeline) -> bool {
+    let first = pipeline.steps.first();
+    first.is_some_and(|step| !step.follow_up && step.result.as_ref().is_none_or(|result| !result.handover))
+}
+
 impl Client {
-    /// Like [`Client::list_jobs`], but a job that has handed over comes with its `pipeline`, and the filter's states and
-    /// outcomes apply to the last step. Also returns how many scanned jobs were left out because that is unknown.
-    ///
-    /// # Errors
-    /// Same as [`Client::list_jobs`].
-    pub async fn list_pipelines(
+    /// [`Client::list_jobs`] for a filter that follows handovers.
+    pub(super) async fn list_pipelines(
         &self,
         topic: &str,
         filter: &JobFilter,
         limit: u32,
         cursor: Option<&str>,
-    ) -> Result<(JobPage, u64), Error> {
+    ) -> Result<JobPage, Error> {
         let mut cursor = cursor.map(str::to_owned);
         let mut unknown_count = 0;
         loop {
             let request = filter.pipeline_request(topic, limit)?;
-            let (mut page, count) = listing::list(self.router(), request, cursor.as_deref()).await?;
-            unknown_count += count;
+            let mut page = listing::list(self.router(), request, cursor.as_deref()).await?;
+            unknown_count += page.unknown_count;
             let is_full = page.jobs.len() >= limit as usize;
             // The broker only tells open pipelines from ended ones.
             page.jobs.retain(|job| {
+                if filter.states.is_empty() {
+                    return true;
+                }
+                if job.pipeline.as_ref().is_some_and(|pipeline| pipeline.state() == PipelineState::Unknown) {
+                    unknown_count += 1;
+                    return false;
+                }
                 let last = job.pipeline.as_ref().and_then(|pipeline| pipeline.steps.last());
                 let state = last.map_or(job.state(), PipelineStep::state);
                 let state = if state == wire::JobState::Gone { wire::JobState::Done } else { state };
-                filter.states.is_empty() || filter.states.contains(&state)
+                filter.states.contains(&state)
             });
             if !page.jobs.is_empty() || !is_full || page.cursor.is_none() {
-                return Ok((page, unknown_count));
+                return Ok(JobPage { unknown_count, ..page });
             }
             cursor = page.cursor;
         }
@@ -163,15 +172,15 @@ impl Client {
         self.select_failures(failures, None).await
     }
 
-    /// Like [`Client::failed_steps`], for all jobs of `topic` that match `filter`. Its outcomes apply to the last step.
-    ///
-    /// # Errors
-    /// Same as [`Client::failed_steps`].
-    pub async fn failed_pipelines(&self, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
+    /// Like [`Client::failed_steps`], for the matching jobs of `topic` that have handed over or are follow-ups.
+    pub(super) async fn failed_pipelines(&self, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
         let request = with_failed_outcomes(filter)?.pipeline_request(topic, limits::JOB_LIST_COUNT_MAX)?;
         let mut jobs = BTreeSet::new();
         let mut add = |job: wire::JobSummary| {
-            jobs.insert((job.partition, job.latest_run.unwrap_or(job.offset)));
+            // A retry may have handed over.
+            if job.pipeline.is_some() || job.follow_up || job.latest_run.is_some() {
+                jobs.insert((job.partition, job.latest_run.unwrap_or(job.offset)));
+            }
             check_count(jobs.len())
         };
         let (filter_error, unknown_count) = listing::for_each(self.router(), request.clone(), &mut add).await?;
@@ -191,7 +200,7 @@ impl Client {
         for (partition, offsets) in by_partition {
             for pipeline in self.pipelines(topic, partition, &offsets).await? {
                 let is_wanted = request.outcomes.contains(&i32::from(final_outcome(&pipeline)));
-                if is_wanted || pipeline.state() == PipelineState::Unknown {
+                if !is_single_job(&pipeline) && (is_wanted || pipeline.state() == PipelineState::Unknown) {
                     failures.add(pipeline);
                 }
             }

@@ -29,8 +29,7 @@ const OUTCOMES: [Outcome; 2] = [Outcome::Failed, Outcome::DeadLettered];
 const JOB_COUNT_MAX: usize = 10_000_000;
 const FETCH_SIZE: u32 = 256 << 10;
 
-/// Failed jobs that are selected for a retry. Created by [`Client::failed_jobs`], [`Client::failed_pipelines`] and
-/// [`Client::failed_steps`].
+/// Failed jobs that are selected for a retry. Created by [`Client::failed_jobs`] and [`Client::failed_steps`].
 #[derive(Clone, Debug)]
 pub struct FailedJobs {
     client: Client,
@@ -137,6 +136,9 @@ impl Client {
     /// The filter's outcomes may narrow that to one of the two. Nothing changes until [`FailedJobs::retry`].
     /// Jobs that [may have fired](Client::may_have_fired) are left out, unless [`FailedJobs::refire`] adds them.
     ///
+    /// For a job that has handed over, or is the follow-up of a join, it selects the [`Client::failed_steps`], unless the
+    /// filter is [`JobFilter::step_only`].
+    ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
     /// let failed = client.failed_jobs("demo.jobs", &Default::default()).await?;
@@ -148,8 +150,25 @@ impl Client {
     /// [`Error::Invalid`] if the filter has states or other outcomes, or the errors of [`Client::list_jobs`] and, if a job
     /// was dead-lettered, of [`Client::dead_letters`].
     pub async fn failed_jobs(&self, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
+        let (mut runs, filter_error) = self.latest_failed_runs(topic, filter).await?;
+        let mut selected = FailedJobs::new(self.clone(), filter_error, Skipped::default());
+        if !filter.step_only {
+            selected = self.failed_pipelines(topic, filter).await?;
+            // A pipeline may have steps in this queue.
+            let steps: BTreeSet<Location> = selected.phases.iter().flat_map(Phase::runs).collect();
+            runs.retain(|&(partition, offset), run| {
+                !run.is_follow_up && !steps.contains(&(topic.to_owned(), partition, offset))
+            });
+        }
+        let mut phases = Vec::from(self.phases_of(topic, runs).await?);
+        phases.append(&mut selected.phases);
+        Ok(FailedJobs { phases, ..selected })
+    }
+
+    /// The latest runs of the matching jobs, where those have failed themselves, and the first error of the filter.
+    async fn latest_failed_runs(&self, topic: &str, filter: &JobFilter) -> Result<(FailedRuns, Option<String>), Error> {
         let filter = with_failed_outcomes(filter)?;
-        let all = JobFilter { outcomes: filter.outcomes.clone(), ..Default::default() };
+        let all = JobFilter { outcomes: filter.outcomes.clone(), step_only: filter.step_only, ..Default::default() };
         let (mut runs, filter_error) = self.failed_runs(topic, &filter).await?;
         let unlinked = if runs.is_empty() { BTreeMap::new() } else { self.unlinked_retries(topic, &filter).await? };
         let mut selected: Vec<_> = runs.keys().copied().collect();
@@ -165,8 +184,7 @@ impl Client {
                 None => _ = latest.insert(at, run),
             }
         }
-        let phases = self.phases_of(topic, latest).await?.into();
-        Ok(FailedJobs { phases, ..FailedJobs::new(self.clone(), filter_error, Skipped::default()) })
+        Ok((latest, filter_error))
     }
 
     /// Sorts runs by how and when they are retried. Those whose dead letter is closed are left out.

@@ -181,6 +181,6 @@ impl JobHandle {
         let Some(step) = step.filter(|step| step.state() == JobState::Done && step.result.is_none()) else {
             return false;
         };
-        matches!(self.step(step).result().boxed().await, Ok(JobOutcome::Settled))
+        matches!(self.step(step).step_result().boxed().await, Ok(JobOutcome::Settled))
     }
 }

@@ -14,6 +14,7 @@ use tokio::{sync::OnceCell, task::unconstrained, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
 use super::{
+    handover::is_handover,
     log::JobLog,
     queue::describe_queue,
     results::{Results, ResultsPartition, Wait, recoveries},
@@ -190,15 +191,27 @@ impl JobHandle {
     }
 
     /// Waits for the job to finish, without a timeout and across reconnects and leader changes. If several groups
-    /// process the topic, returns the first result.
+    /// process the topic, returns the first result. If the job hands over, returns the outcome of the last step.
     ///
     /// A large result that was sent as an artifact is downloaded. All waiters of one client share one reader per
     /// partition.
     ///
     /// # Errors
     /// Only permanent errors: `TOPIC_RECREATED`, no permission to read the results, or `OFFSET_OUT_OF_RANGE` if nothing
-    /// was published at this offset.
+    /// was published at this offset. After a handover, also those of [`JobHandle::final_result`].
     pub async fn result(&self) -> Result<JobOutcome, Error> {
+        let own = self.step_result().await?;
+        if !own.result().is_some_and(is_handover) {
+            return Ok(own);
+        }
+        Ok(Box::pin(self.follow_to_end(own)).await?.1)
+    }
+
+    /// Like [`JobHandle::result`], for this step alone. The result may be a [reference](Event::handover) to the next.
+    ///
+    /// # Errors
+    /// Same as [`JobHandle::result`].
+    pub async fn step_result(&self) -> Result<JobOutcome, Error> {
         // A client may hold a million of these futures, so each step that needs much memory is boxed.
         let waiting = match self.try_wait() {
             Some(wait) => ControlFlow::Continue(wait),

@@ -21,16 +21,24 @@ impl Event {
     }
 }
 
+/// Whether a result hands over, even if its reference is malformed.
+pub(super) fn is_handover(result: &Event) -> bool {
+    &*result.schema == HANDOVER_SCHEMA && result.outcome().is_success()
+}
+
 impl JobHandle {
-    /// Like [`JobHandle::result`], but waits through any handovers. Returns the last step and its outcome.
+    /// Like [`JobHandle::result`], but also returns the last step.
     ///
     /// # Errors
     /// Same as [`JobHandle::follow`], and [`Error::Invalid`] if a handover names no job.
     pub async fn final_result(&self) -> Result<(Self, JobOutcome), Error> {
-        let own = self.result().await?;
+        self.follow_to_end(self.step_result().await?).await
+    }
+
+    pub(super) async fn follow_to_end(&self, own: JobOutcome) -> Result<(Self, JobOutcome), Error> {
         let (step, outcome) = Box::pin(self.follow(own, true)).await?;
         let outcome = outcome.unwrap_or(JobOutcome::Gone);
-        if outcome.result().is_some_and(|result| &*result.schema == HANDOVER_SCHEMA && result.outcome().is_success()) {
+        if outcome.result().is_some_and(is_handover) {
             return Err(Error::invalid("result", format!("hands over, but has no valid header {HANDOVER_HEADER}")));
         }
         Ok((step, outcome))
@@ -40,7 +48,7 @@ impl JobHandle {
     /// retried counts with its latest run. Unless it `waits`, it stops at a step that has not ended, without an outcome.
     ///
     /// # Errors
-    /// As [`JobHandle::result`], for each step. [`Error::Invalid`] if the steps form a cycle.
+    /// As [`JobHandle::step_result`], for each step. [`Error::Invalid`] if the steps form a cycle.
     pub async fn follow(&self, mut outcome: JobOutcome, waits: bool) -> Result<(Self, Option<JobOutcome>), Error> {
         let mut step = self.clone();
         let mut visited = HashSet::new();
@@ -55,7 +63,7 @@ impl JobHandle {
             if !waits && !has_ended(&Box::pin(step.with_retries(|| step.describe())).await?) {
                 return Ok((step, None));
             }
-            outcome = Box::pin(step.result()).await?;
+            outcome = Box::pin(step.step_result()).await?;
         }
         Ok((step, Some(outcome)))
     }

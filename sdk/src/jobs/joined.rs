@@ -47,7 +47,9 @@ impl Event {
 pub struct JoinedOutcome {
     /// The job, or its latest retry.
     pub job: JobHandle,
-    /// How it ended. `None` if it has not ended, which happens when the join timed out.
+    /// The last step that it has handed over to, or else the job.
+    pub last_step: JobHandle,
+    /// How that step ended. `None` if it has not ended, which happens when the join timed out.
     pub outcome: Option<JobOutcome>,
 }
 
@@ -64,6 +66,7 @@ pub struct JoinedOutcomes {
     /// A replayed follow-up, until its `live_run` is looked up.
     replayed: Option<Box<Event>>,
     live_run: Option<LiveRun>,
+    is_step_only: bool,
 }
 
 /// When the live run of a follow-up started, and whether its join had timed out.
@@ -83,7 +86,17 @@ impl JoinedOutcomes {
     pub(crate) fn new(router: Arc<Router>, results: Arc<Results>, joined: JoinedJobs) -> Self {
         let topic = joined.topic.as_str().into();
         let loaded = VecDeque::new();
-        Self { router, results, topic, joined, next_index: 0, loaded, replayed: None, live_run: None }
+        Self {
+            router,
+            results,
+            topic,
+            joined,
+            next_index: 0,
+            loaded,
+            replayed: None,
+            live_run: None,
+            is_step_only: false,
+        }
     }
 
     /// For a replay: leaves out the results and retries that came after the live run of `follow_up` started, so that
@@ -91,6 +104,12 @@ impl JoinedOutcomes {
     #[must_use]
     pub fn as_seen_by(self, follow_up: &Event) -> Self {
         Self { replayed: Some(Box::new(follow_up.clone())), ..self }
+    }
+
+    /// Returns each job's own result, even if that is a [reference](Event::handover) to its next step.
+    #[must_use]
+    pub fn step_only(self) -> Self {
+        Self { is_step_only: true, ..self }
     }
 
     /// The number of jobs in the join, including those already returned.
@@ -124,7 +143,22 @@ impl JoinedOutcomes {
         {
             *outcome = self.results.resolve(&self.router, result).await?.map_or(JobOutcome::Gone, JobOutcome::Result);
         }
+        if !self.is_step_only {
+            self.follow_next().await?;
+        }
         Ok(self.loaded.pop_front())
+    }
+
+    /// If the next job has handed over, gives it the outcome of its last step.
+    async fn follow_next(&mut self) -> Result<(), Error> {
+        let Some(JoinedOutcome { job, outcome: Some(own), .. }) = self.loaded.front() else { return Ok(()) };
+        if own.result().and_then(Event::handover).is_none() {
+            return Ok(());
+        }
+        let (last_step, outcome) = Box::pin(job.follow(own.clone(), false)).await?;
+        let outcome = outcome.filter(|outcome| !self.is_late(outcome));
+        self.loaded[0] = JoinedOutcome { job: job.clone(), last_step, outcome };
+        Ok(())
     }
 
     fn job(&self, partition: u32, offset: u64) -> JobHandle {
@@ -135,6 +169,7 @@ impl JoinedOutcomes {
         let results = replayed_members::load(&self.router, &self.results, header, self.count()).await?;
         let members = self.joined.jobs.iter().zip(results).map(|(&(partition, offset), result)| JoinedOutcome {
             job: self.job(partition, offset),
+            last_step: self.job(partition, offset),
             outcome: Some(JobOutcome::Result(Box::new(result))),
         });
         Ok(members.collect())
@@ -202,7 +237,8 @@ impl JoinedOutcomes {
             let known = ended.get(&partition);
             let run = *known.and_then(|(runs, _)| runs.get(&offset)).unwrap_or(&offset);
             let outcome = known.map_or(Some(JobOutcome::Gone), |(_, outcomes)| outcomes.get(&run).cloned());
-            JoinedOutcome { job: self.job(partition, run), outcome: outcome.filter(|outcome| !self.is_late(outcome)) }
+            let job = self.job(partition, run);
+            JoinedOutcome { last_step: job.clone(), job, outcome: outcome.filter(|outcome| !self.is_late(outcome)) }
         };
         Ok(chunk.iter().map(with_outcome).collect())
     }

@@ -18,7 +18,8 @@ use crate::{error::Error, transport::router::Router};
 const OPEN_STATES: [JobState; 5] =
     [JobState::Scheduled, JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Ending];
 
-/// Selects jobs for [`crate::Client::list_jobs`]. A job must match every field that is set.
+/// Selects jobs for [`crate::Client::list_jobs`]. A job must match every field that is set. A job that has handed over
+/// has the state and outcome of its last step.
 ///
 /// ```
 /// use arqon_sdk::JobFilter;
@@ -43,6 +44,8 @@ pub struct JobFilter {
     pub until: Option<SystemTime>,
     /// A CEL expression over the job, as in the filter of a replay.
     pub expression: Option<String>,
+    /// Does not follow handovers, so a job that has handed over counts as succeeded.
+    pub step_only: bool,
 }
 
 /// One page of a listing.
@@ -54,6 +57,8 @@ pub struct JobPage {
     pub cursor: Option<String>,
     /// A job on which [`JobFilter::expression`] failed, and why. Such jobs do not match.
     pub filter_error: Option<String>,
+    /// How many scanned jobs were left out because the outcome of their last step is unknown.
+    pub unknown_count: u64,
 }
 
 impl JobFilter {
@@ -92,7 +97,7 @@ impl JobFilter {
         Ok(self)
     }
 
-    /// The request for the first page of partition 0.
+    /// The request for the first page of partition 0, without following handovers.
     pub(crate) fn request(&self, topic: &str, limit: u32) -> Result<wire::ListJobs, Error> {
         if !(1..=limits::JOB_LIST_COUNT_MAX).contains(&limit) {
             return Err(Error::invalid("limit", format!("is {limit}; expected 1 to {}", limits::JOB_LIST_COUNT_MAX)));
@@ -133,26 +138,37 @@ impl JobFilter {
             final_states.push(i32::from(PipelineState::Open));
         }
         if self.states.contains(&JobState::Done) {
-            final_states
-                .extend([PipelineState::Succeeded, PipelineState::Failed, PipelineState::Cancelled].map(i32::from));
+            // The outcome of a job that was acknowledged without a result is unknown.
+            let ended =
+                [PipelineState::Succeeded, PipelineState::Failed, PipelineState::Cancelled, PipelineState::Unknown];
+            final_states.extend(ended.map(i32::from));
         }
         let final_outcomes = !self.outcomes.is_empty();
-        Ok(wire::ListJobs {
-            pipelines: true,
-            final_outcomes,
-            final_states,
-            states: Vec::new(),
-            ..self.request(topic, limit)?
-        })
+        let mut request = self.request(topic, limit)?;
+        let states_without_handovers = std::mem::take(&mut request.states);
+        Ok(wire::ListJobs { pipelines: true, final_outcomes, final_states, states_without_handovers, ..request })
     }
 }
 
 impl JobPage {
     /// The name of a listed job's outcome, or of its state if it has no result. One of [`JobFilter::STATE_NAMES`],
-    /// `ending` or `gone`.
+    /// `ending` or `gone`. For a job that is listed with its pipeline, that of the last step, or `unknown`.
     #[must_use]
     pub fn state_name(job: &JobSummary) -> &'static str {
-        Self::name_of(job.result.as_ref(), job.state())
+        match &job.pipeline {
+            Some(pipeline) if pipeline.state() == PipelineState::Unknown => "unknown",
+            Some(pipeline) => pipeline.steps.last().map_or("unknown", Self::step_state_name),
+            None => Self::name_of(job.result.as_ref(), job.state()),
+        }
+    }
+
+    /// The result that has the outcome of [`JobPage::state_name`].
+    #[must_use]
+    pub fn result(job: &JobSummary) -> Option<&wire::ResultSummary> {
+        match &job.pipeline {
+            Some(pipeline) => pipeline.steps.last()?.result.as_ref().filter(|result| !result.handover),
+            None => job.result.as_ref(),
+        }
     }
 
     /// Like [`JobPage::state_name`], for a step of a pipeline.
@@ -161,15 +177,13 @@ impl JobPage {
         Self::name_of(step.result.as_ref(), step.state())
     }
 
-    /// Like [`JobPage::state_name`], for the last step of a job from [`crate::Client::list_pipelines`], or `unknown`.
+    /// Like [`JobPage::state_name`], but `unknown` also for a job that has ended without a final result.
     #[must_use]
     pub fn final_state_name(job: &JobSummary) -> &'static str {
         match (&job.pipeline, &job.result) {
-            (Some(pipeline), _) if pipeline.state() == PipelineState::Unknown => "unknown",
-            (Some(pipeline), _) => pipeline.steps.last().map_or("unknown", Self::step_state_name),
             (None, Some(result)) if result.handover => "unknown",
             (None, None) if !OPEN_STATES.contains(&job.state()) => "unknown",
-            (None, _) => Self::state_name(job),
+            _ => Self::state_name(job),
         }
     }
 
@@ -199,12 +213,12 @@ pub(crate) async fn partition_page(router: &Arc<Router>, request: wire::ListJobs
     }
 }
 
-/// One page of all partitions, and how many jobs were left out because their final outcome is unknown.
+/// One page of all partitions.
 pub(crate) async fn list(
     router: &Arc<Router>,
     request: wire::ListJobs,
     cursor: Option<&str>,
-) -> Result<(JobPage, u64), Error> {
+) -> Result<JobPage, Error> {
     let by_result = !request.outcomes.is_empty();
     let partition_count = describe_queue(router, &request.topic).await?.partitions.len() as u32;
     let positions = match cursor {
@@ -216,12 +230,11 @@ pub(crate) async fn list(
         let request = wire::ListJobs { partition, cursor, end: Some(end), ..request.clone() };
         async move { Ok::<_, Error>((partition, partition_page(router, request).await?)) }
     });
-    let pages = try_join_all(pages).await?;
-    let unknown_count: u64 = pages.iter().map(|(_, page)| u64::from(page.unknown_count)).sum();
-    Ok((merge(pages, by_result, request.limit as usize), unknown_count))
+    Ok(merge(try_join_all(pages).await?, by_result, request.limit as usize))
 }
 
-/// Visits all jobs that match `request`, in any order. Returns the first error of its filter, and a count as [`list`] does.
+/// Visits all jobs that match `request`, in any order. Returns the first error of its filter, and
+/// [`JobPage::unknown_count`].
 pub(crate) async fn for_each(
     router: &Arc<Router>,
     request: wire::ListJobs,
@@ -280,6 +293,7 @@ fn merge(pages: Vec<(u32, wire::JobList)>, by_result: bool, limit: usize) -> Job
         None => (job.time_ms, job.current_offset + 1),
     };
     let filter_error = pages.iter().map(|(_, page)| &page.filter_error).find(|error| !error.is_empty()).cloned();
+    let unknown_count: u64 = pages.iter().map(|(_, page)| u64::from(page.unknown_count)).sum();
     let mut pages: Vec<_> = pages
         .into_iter()
         .map(|(partition, mut page)| (partition, VecDeque::from(std::mem::take(&mut page.jobs)), page))
@@ -296,7 +310,8 @@ fn merge(pages: Vec<(u32, wire::JobList)>, by_result: bool, limit: usize) -> Job
         Some(format!("{partition:x}-{cursor:x}{end}"))
     });
     let parts = parts.collect::<Vec<_>>().join(".");
-    JobPage { jobs, cursor: (!parts.is_empty()).then(|| format!("{}{parts}", cursor_prefix(by_result))), filter_error }
+    let cursor = (!parts.is_empty()).then(|| format!("{}{parts}", cursor_prefix(by_result)));
+    JobPage { jobs, cursor, filter_error, unknown_count }
 }
 
 /// Positions are offsets of the results topic in a listing by outcome, and of the jobs topic otherwise.

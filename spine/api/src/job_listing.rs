@@ -26,9 +26,13 @@ impl JobListingApi {
         }
         let follows = request.pipelines || request.final_outcomes || !request.final_states.is_empty();
         request.final_outcomes &= !request.outcomes.is_empty();
+        let pipelines = PipelineReader::new(&self.router, session);
+        if !request.states_without_handovers.is_empty() && !pipelines.may_have_handovers(&request).await {
+            request.states = std::mem::take(&mut request.states_without_handovers);
+        }
         let mut page = partition.query_jobs(&request)?.page().await?;
         if follows {
-            PipelineReader::new(&self.router, session).complete(&request, &mut page).await;
+            pipelines.complete(&request, &mut page).await;
         }
         for job in page.jobs.iter_mut().filter(|_| !may_read) {
             job.key.clear();

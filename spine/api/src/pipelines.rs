@@ -65,6 +65,12 @@ impl<'a> PipelineReader<'a> {
         Ok(wire::PipelineList { pipelines: self.follow(trails, false).await, next_member })
     }
 
+    /// Whether any job of the listed partition may have handed over.
+    pub(super) async fn may_have_handovers(&self, request: &wire::ListJobs) -> bool {
+        let at = JobsPartition { topic: request.topic.clone(), partition: request.partition, ..Default::default() };
+        Follower::new(self.router, &self.session.tenant).handover_end(&at).await != Some(0)
+    }
+
     /// Adds the pipelines to a page of jobs, and applies the filters on final outcomes.
     pub(super) async fn complete(&self, request: &wire::ListJobs, page: &mut wire::JobList) {
         let start = |job: &JobSummary| Trail::new(&request.topic, job.partition, job.offset);

@@ -16,7 +16,7 @@ pub struct CancelArgs {
     /// Reason to record in the job's result
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
-    /// Also cancel the steps that it has handed over to and the members of its joins, except jobs that others may share
+    /// If the job is the follow-up of a join, also cancel its members, except jobs that others may share
     #[arg(long)]
     pipeline: bool,
     #[command(flatten)]
@@ -26,7 +26,7 @@ pub struct CancelArgs {
     json: bool,
 }
 
-/// Cancels a job.
+/// Cancels a job, or the steps that it has handed over to.
 ///
 /// # Errors
 /// The job has already finished or does not exist, or the cluster is unreachable or rejects the request.
@@ -40,7 +40,10 @@ pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
     // A job ends at its first result, but other groups may still have to run it.
     let mut states = before.groups.iter().map(JobProgress::state).chain([before.state()]);
     let had_ended = states.all(|state| matches!(state, JobState::Ending | JobState::Done | JobState::Gone));
-    let cancelled = job.cancel(args.reason).await?;
+    let cancelled = job.cancel(&args.reason).await?;
+    if !cancelled && has_handed_over(&job).await? {
+        return cancel_pipeline(&job, &args).await;
+    }
     if args.json {
         change::json(json!({ "job": position.to_string(), "cancelled": cancelled }), Some(cancelled && !had_ended))?;
     }
@@ -50,6 +53,11 @@ pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
         true => output::line(format_args!("cancelled {position}")),
         false => Err(Failure::failed(format!("cannot cancel {position}: the job has already finished"))),
     }
+}
+
+async fn has_handed_over(job: &JobHandle) -> Result<bool, Failure> {
+    let pipeline = job.pipeline().await?;
+    Ok(pipeline.steps.first().and_then(|step| step.result.as_ref()).is_some_and(|result| result.handover))
 }
 
 async fn cancel_pipeline(job: &JobHandle, args: &CancelArgs) -> Result<(), Failure> {

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use arqon_sdk::{Error, JobFilter};
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 
+use super::pipeline::PipelineArgs;
 use crate::Failure;
 use crate::time::parse_past_time;
 
@@ -36,10 +37,11 @@ pub(super) struct FilterArgs {
 }
 
 impl FilterArgs {
-    pub(super) fn filter(self) -> Result<JobFilter, Failure> {
+    pub(super) fn filter(self, pipeline: &PipelineArgs) -> Result<JobFilter, Failure> {
         let Self { state, id: job_id, key, worker, since, until, expression } = self;
         let key = key.map(Into::into);
-        let filter = JobFilter { job_id, key, worker, since, until, expression, ..Default::default() };
+        let step_only = pipeline.is_step_only();
+        let filter = JobFilter { job_id, key, worker, since, until, expression, step_only, ..Default::default() };
         state.iter().try_fold(filter, |filter, name| filter.state(name)).map_err(naming_flag)
     }
 }

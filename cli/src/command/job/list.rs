@@ -1,15 +1,18 @@
 //! `arqon job list`.
 
+use std::cmp::Reverse;
+
 use arqon_proto::limits::JOB_LIST_COUNT_MAX;
-use arqon_sdk::{JobPage, wire::JobSummary};
+use arqon_sdk::{Client, Error, JobFilter, JobPage, wire::JobSummary};
 use serde_json::{Value, json};
 
 use super::filter::{FilterArgs, naming_flag, warn_of};
-use super::{escaped, pipeline, progress_document, progress_text};
+use super::pipeline::{self, PipelineArgs};
+use super::{escaped, progress_document, progress_text};
 use crate::command::consume::printable;
 use crate::connect::Connect;
 use crate::time::format_time;
-use crate::{Failure, output};
+use crate::{Failure, output, progress};
 
 /// Characters of a table cell that holds a user's text.
 const CELL_SIZE_MAX: usize = 60;
@@ -22,12 +25,11 @@ pub struct ListArgs {
     /// The most jobs to list
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(JOB_LIST_COUNT_MAX)))]
     limit: u32,
-    /// Continue where an earlier page with the same filters ended
+    /// Continue where an earlier listing with the same filters ended
     #[arg(long)]
     cursor: Option<String>,
-    /// Follow handovers: show the state of each job's last step, and apply --state to that
-    #[arg(long)]
-    pipeline: bool,
+    #[command(flatten)]
+    pipeline: PipelineArgs,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -37,39 +39,61 @@ pub struct ListArgs {
     filter: FilterArgs,
 }
 
-/// Prints one page of jobs.
+/// Prints the newest jobs that match.
 ///
 /// # Errors
 /// The filter is invalid, the topic is not a jobs topic, or the cluster is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let topic = &args.topic;
-    let filter = args.filter.filter()?;
+    let filter = args.filter.filter(&args.pipeline)?;
     let client = args.connect.client().await?;
-    let cursor = args.cursor.as_deref();
-    let listed = match args.pipeline {
-        true => client.list_pipelines(topic, &filter, args.limit, cursor).await,
-        false => client.list_jobs(topic, &filter, args.limit, cursor).await.map(|page| (page, 0)),
-    };
-    let (page, unknown_count) = listed.map_err(naming_flag)?;
-    if unknown_count > 0 {
-        let jobs = output::counted(unknown_count, "job");
+    let page = scan(&client, topic, &filter, args.limit, args.cursor).await.map_err(naming_flag)?;
+    if page.unknown_count > 0 {
+        let jobs = output::counted(page.unknown_count, "job");
         eprintln!("arqon: left out {jobs} whose final outcome is unknown; list without --state to see why");
     }
     warn_of(page.filter_error.as_deref());
-    if !args.pipeline && cursor.is_none() {
-        pipeline::warn_of_later_failures(&client, topic, &filter).await;
-    }
     if args.json {
-        let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job, args.pipeline)).collect();
+        let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job, !filter.step_only)).collect();
         return output::json(&json!({ "topic": topic, "jobs": jobs, "cursor": page.cursor }));
     }
-    let rows: Vec<Vec<String>> = page.jobs.iter().map(|job| row(topic, job, args.pipeline)).collect();
+    let rows: Vec<Vec<String>> = page.jobs.iter().map(|job| row(topic, job)).collect();
     output::table(&["JOB", "STATE", "TIME", "ID", "KEY", "ATTEMPT", "WORKER", "PROGRESS OR ERROR"], &rows)?;
     if let Some(cursor) = page.cursor {
-        let reason = if rows.len() < args.limit as usize { "the scan is not finished" } else { "there may be more" };
-        eprintln!("arqon: {reason}; continue with --cursor {cursor}");
+        eprintln!("arqon: there may be more; continue with --cursor {cursor}");
     }
     Ok(())
+}
+
+/// Reads pages until `limit` jobs match or none is left, because each page scans only for a limited time.
+async fn scan(
+    client: &Client,
+    topic: &str,
+    filter: &JobFilter,
+    limit: u32,
+    cursor: Option<String>,
+) -> Result<JobPage, Error> {
+    let bar = progress::bar(limit.into(), "jobs found");
+    let mut found = JobPage { cursor, ..Default::default() };
+    loop {
+        let remaining = limit - found.jobs.len() as u32;
+        let page = client.list_jobs(topic, filter, remaining, found.cursor.as_deref()).await?;
+        found.jobs.extend(page.jobs);
+        found.cursor = page.cursor;
+        found.filter_error = found.filter_error.or(page.filter_error);
+        found.unknown_count += page.unknown_count;
+        if found.cursor.is_none() || found.jobs.len() >= limit as usize {
+            break;
+        }
+        bar.set_position(found.jobs.len() as u64);
+    }
+    bar.finish_and_clear();
+    // A partition that ran out of time may have newer jobs on a later page.
+    found.jobs.sort_by_key(|job| {
+        let ended = job.result.as_ref().filter(|_| !filter.outcomes.is_empty());
+        Reverse(ended.map_or(job.time_ms, |result| result.time_ms))
+    });
+    Ok(found)
 }
 
 /// The worker that runs the job, or the operator that wrote its result.
@@ -77,7 +101,7 @@ fn worker(job: &JobSummary) -> &str {
     job.result.as_ref().map_or(&job.worker, |result| &result.operator_id)
 }
 
-fn row(topic: &str, job: &JobSummary, is_followed: bool) -> Vec<String> {
+fn row(topic: &str, job: &JobSummary) -> Vec<String> {
     let cell = |text: &str| match text.char_indices().nth(CELL_SIZE_MAX) {
         _ if text.is_empty() => "-".to_owned(),
         Some((end, _)) => format!("{}...", escaped(&text[..end])),
@@ -85,15 +109,14 @@ fn row(topic: &str, job: &JobSummary, is_followed: bool) -> Vec<String> {
     };
     let detail = match (&job.pipeline, &job.result) {
         (Some(followed), _) => Some(pipeline::detail(followed)),
-        (None, Some(result)) if result.handover => Some("handed over; see --pipeline".to_owned()),
+        (None, Some(result)) if result.handover => Some("handed over".to_owned()),
         (None, Some(result)) => Some(result.error.clone()),
         (None, None) => job.progress.as_ref().map(progress_text),
     };
-    let state = if is_followed { JobPage::final_state_name(job) } else { JobPage::state_name(job) };
     let retried = job.latest_run.map(|run| format!("(retried as {}/{run}) ", job.partition));
     vec![
         format!("{topic}/{}/{}", job.partition, job.offset),
-        state.to_owned(),
+        JobPage::state_name(job).to_owned(),
         format_time(job.time_ms),
         cell(&job.job_id),
         cell(&printable(&job.key).1),
@@ -118,8 +141,8 @@ fn document(topic: &str, job: &JobSummary, is_followed: bool) -> Value {
         "attempt": job.attempt,
         "worker": text(worker(job)),
         "progress": job.progress.as_ref().map(progress_document),
-        "ended_ms": job.result.as_ref().map(|result| result.time_ms),
-        "error": job.result.as_ref().map(|result| text(&result.error)),
+        "ended_ms": JobPage::result(job).map(|result| result.time_ms),
+        "error": JobPage::result(job).map(|result| text(&result.error)),
     });
     if is_followed {
         document["final_state"] = json!(JobPage::final_state_name(job));

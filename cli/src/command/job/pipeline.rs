@@ -1,39 +1,23 @@
-//! How `arqon job show` and `arqon job list` print the steps that a job has handed over to.
+//! How `arqon job` follows and prints the steps that a job has handed over to.
 
-use std::time::Duration;
-
-use arqon_proto::Outcome;
 use arqon_sdk::wire::{Pipeline, PipelineStep};
-use arqon_sdk::{Client, Event, JobFilter, JobHandle, JobPage};
+use arqon_sdk::{Event, JobHandle, JobPage};
 use serde_json::{Value, json};
 
 use super::escaped;
 use crate::{Failure, output};
 
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
-const SEARCH_PAGE_SIZE: u32 = 100;
+/// Whether a command goes by a job's last step.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct PipelineArgs {
+    /// Go by the last step of a job that has handed over; false looks only at the job itself [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pipeline: Option<bool>,
+}
 
-/// For a command without --pipeline that selects failed jobs: warns if others have failed in a later step.
-pub(super) async fn warn_of_later_failures(client: &Client, topic: &str, filter: &JobFilter) {
-    let outcomes = Vec::from_iter(filter.outcomes.iter().copied().filter(|outcome| *outcome != Outcome::Succeeded));
-    if outcomes.is_empty() {
-        return;
-    }
-    let filter = JobFilter { outcomes, states: Vec::new(), ..filter.clone() };
-    let search = async {
-        let mut cursor = None;
-        loop {
-            let (page, _) = client.list_pipelines(topic, &filter, SEARCH_PAGE_SIZE, cursor.as_deref()).await.ok()?;
-            if page.jobs.iter().any(|job| job.result.as_ref().is_some_and(|result| result.handover)) {
-                return Some(());
-            }
-            cursor = Some(page.cursor?);
-        }
-    };
-    match tokio::time::timeout(SEARCH_TIMEOUT, search).await {
-        Ok(None) => {}
-        Ok(Some(())) => eprintln!("arqon: warning: jobs of {topic} have failed in a later step; pass --pipeline"),
-        Err(_) => eprintln!("arqon: warning: it is unknown whether jobs have failed in a later step; pass --pipeline"),
+impl PipelineArgs {
+    pub(super) fn is_step_only(&self) -> bool {
+        self.pipeline == Some(false)
     }
 }
 

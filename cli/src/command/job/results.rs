@@ -1,9 +1,10 @@
 //! `arqon job results`.
 
-use arqon_sdk::{Client, ConsumerOptions, JobOutcome, JoinedOutcomes, Start};
-use serde_json::json;
+use arqon_sdk::{Client, ConsumerOptions, JobOutcome, JoinedOutcome, JoinedOutcomes, Start};
+use serde_json::{Value, json};
 
-use super::{JobArgs, position, replayed};
+use super::pipeline::PipelineArgs;
+use super::{JobArgs, escaped, position, replayed};
 use crate::command::consume::{event_document, print_result};
 use crate::connect::Connect;
 use crate::{Failure, output};
@@ -13,9 +14,8 @@ use crate::{Failure, output};
 pub struct ResultsArgs {
     #[command(flatten)]
     job: JobArgs,
-    /// Follow handovers: print the result of each job's last step
-    #[arg(long)]
-    pipeline: bool,
+    #[command(flatten)]
+    pipeline: PipelineArgs,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document per job
@@ -26,41 +26,58 @@ pub struct ResultsArgs {
 /// Prints the outcomes of the jobs of a join.
 ///
 /// # Errors
-/// The job is not a follow-up or is no longer retained, or the cluster is unreachable or rejects the request.
+/// The job is not a follow-up or is no longer retained, or the cluster is unreachable or rejects the request. Without
+/// `--json`, also if one of the jobs has not succeeded.
 pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
     let (_client, mut outcomes) = open(&args).await?;
-    while let Some(mut joined) = outcomes.next().await? {
-        let mut step = joined.job.clone();
-        if let Some(own) = joined.outcome.take_if(|_| args.pipeline) {
-            (step, joined.outcome) = joined.job.follow(own, false).await?;
-        }
-        let result = joined.outcome.as_ref().and_then(JobOutcome::result);
-        if !args.json {
-            if joined.outcome == Some(JobOutcome::Gone) {
-                let problem = "is no longer retained; --json prints the other results";
-                return Err(Failure::failed(format!("the result of {} {problem}", position(&joined.job))));
-            }
-            print_result(result)?;
-            continue;
-        }
-        let state = match joined.outcome {
-            Some(JobOutcome::Result(_) | JobOutcome::Settled) => "done",
-            Some(JobOutcome::Gone) => "gone",
-            None => "unfinished",
-        };
-        let mut document = json!({
-            "job": position(&joined.job).to_string(),
-            "state": state,
-            "outcome": result.map(|result| result.outcome().as_str()),
-            "error": result.and_then(|result| result.job_error()),
-            "result": result.map(event_document),
-        });
-        if args.pipeline {
-            document["last_step"] = json!(position(&step).to_string());
-        }
-        output::json(&document)?;
+    if args.pipeline.is_step_only() {
+        outcomes = outcomes.step_only();
     }
-    Ok(())
+    let mut failed_count = 0;
+    let mut first_problem = None;
+    while let Some(joined) = outcomes.next().await? {
+        if args.json {
+            output::json(&document(&joined))?;
+        } else if let Some(problem) = problem(&joined) {
+            failed_count += 1;
+            first_problem.get_or_insert_with(|| format!("{}: {}", position(&joined.job), escaped(&problem)));
+            print_result(None)?;
+        } else {
+            print_result(joined.outcome.as_ref().and_then(JobOutcome::result))?;
+        }
+    }
+    let Some(problem) = first_problem else { return Ok(()) };
+    Err(Failure::failed(format!(
+        "{failed_count} of {} jobs did not succeed, such as {problem}; --json reports each job's outcome",
+        outcomes.count()
+    )))
+}
+
+/// Why the job has not succeeded.
+fn problem(joined: &JoinedOutcome) -> Option<String> {
+    match &joined.outcome {
+        Some(JobOutcome::Result(result)) => result.job_error(),
+        Some(JobOutcome::Settled) => None,
+        Some(JobOutcome::Gone) => Some("its result is no longer retained".to_owned()),
+        None => Some("it has not ended".to_owned()),
+    }
+}
+
+fn document(joined: &JoinedOutcome) -> Value {
+    let result = joined.outcome.as_ref().and_then(JobOutcome::result);
+    let state = match joined.outcome {
+        Some(JobOutcome::Result(_) | JobOutcome::Settled) => "done",
+        Some(JobOutcome::Gone) => "gone",
+        None => "unfinished",
+    };
+    json!({
+        "job": position(&joined.job).to_string(),
+        "last_step": position(&joined.last_step).to_string(),
+        "state": state,
+        "outcome": result.map(|result| result.outcome().as_str()),
+        "error": result.and_then(|result| result.job_error()),
+        "result": result.map(event_document),
+    })
 }
 
 /// The outcomes, and the client that reads them.

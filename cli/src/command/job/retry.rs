@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use arqon_proto::Outcome;
 use arqon_proto::wire::{AppPhase, AppStatus};
 use arqon_sdk::{FailedJobs, JobFilter};
 use serde_json::json;
 
 use super::filter::{FilterArgs, naming_flag, warn_of};
+use super::pipeline::PipelineArgs;
 use super::{EventPosition, escaped};
 use crate::connect::ConnectControl;
 use crate::{Failure, change, confirm, output};
@@ -19,7 +19,7 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Arguments of `arqon job retry`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RetryArgs {
-    /// Name of the jobs topic, or one job as TOPIC/PARTITION/OFFSET, which implies --pipeline
+    /// Name of the jobs topic, or one job as TOPIC/PARTITION/OFFSET
     topic: String,
     /// Also retry the jobs of an exclusive queue that may have fired
     #[arg(long)]
@@ -27,9 +27,8 @@ pub struct RetryArgs {
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// Follow handovers: retry the step at which each job has failed, and before a failed join its failed members
-    #[arg(long)]
-    pipeline: bool,
+    #[command(flatten)]
+    pipeline: PipelineArgs,
     /// Run the retries on their app's live version or canary, instead of the version that started their pipeline
     #[arg(long)]
     live: bool,
@@ -47,8 +46,7 @@ pub struct RetryArgs {
 /// # Errors
 /// The user did not confirm, the filter is invalid, a step cannot be retried, or the cluster is unreachable or rejects the
 /// request. It is safe to run the command again.
-pub async fn retry(mut args: RetryArgs) -> Result<(), Failure> {
-    args.pipeline |= args.topic.parse::<EventPosition>().is_ok();
+pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     let topic = &args.topic;
     let failed = select(&args).await?.refire(args.refire).live(args.live);
     warn_of(failed.filter_error());
@@ -61,8 +59,9 @@ pub async fn retry(mut args: RetryArgs) -> Result<(), Failure> {
     let pins = if args.live { BTreeMap::new() } else { failed.pins().await? };
     warn_of_pins(&args.connect, &pins).await;
     let matched = failed.count();
-    let mut counted = output::counted(matched, if args.pipeline { "failed step" } else { "failed job" });
-    if args.pipeline {
+    let has_other_queues = failed.counts_by_topic().keys().any(|queue| Some(*queue) != topic.split('/').next());
+    let mut counted = output::counted(matched, if has_other_queues { "failed step" } else { "failed job" });
+    if has_other_queues {
         let queues =
             Vec::from_iter(failed.counts_by_topic().into_iter().map(|(queue, count)| format!("{count} in {queue}")));
         counted = format!("{counted} ({})", queues.join(", "));
@@ -82,11 +81,9 @@ pub async fn retry(mut args: RetryArgs) -> Result<(), Failure> {
     }
     if args.json {
         let mut document = json!({ "topic": topic, "matched": matched, "count": count, "may_have_fired": fired });
-        if args.pipeline {
-            document["queues"] = json!(failed.counts_by_topic());
-            document["pins"] = json!(pins);
-            document["skipped"] = json!(skipped.count);
-        }
+        document["queues"] = json!(failed.counts_by_topic());
+        document["pins"] = json!(pins);
+        document["skipped"] = json!(skipped.count);
         document["separate"] = json!(retried.separate_count);
         document["refused"] = json!(retried.refused_count);
         document["refusals"] = json!(refusals);
@@ -98,7 +95,8 @@ pub async fn retry(mut args: RetryArgs) -> Result<(), Failure> {
     retried.into_count()?;
     match (count, matched.saturating_sub(count)) {
         _ if skipped.count > 0 => Err(Failure::failed(format!(
-            "retried {} of {topic}, and left out {}; submit those pipelines again, or repeat their named map",
+            "retried {} of {topic}, and left out {}; submit those pipelines again, repeat their named map, or retry \
+             a follow-up without its members with --pipeline=false",
             output::counted(count, "step"),
             skipped.count
         ))),
@@ -147,24 +145,18 @@ fn phase_of(apps: &[AppStatus], pin: &str) -> Option<AppPhase> {
 }
 
 async fn select(args: &RetryArgs) -> Result<FailedJobs, Failure> {
-    let filter = args.filter.clone().filter()?;
+    let filter = args.filter.clone().filter(&args.pipeline)?;
     let job = args.topic.parse::<EventPosition>().ok();
     if job.is_some() && filter != JobFilter::default() {
-        return Err(Failure::usage(format!("{} is a single job; name its topic to use filters", args.topic)));
+        return Err(Failure::usage(format!(
+            "{} is a single job; name its topic to use filters or --pipeline=false",
+            args.topic
+        )));
     }
     let client = args.connect.client().await?;
     let failed = match job {
         Some(job) => client.failed_steps(&client.job_at(&job.topic, job.partition, job.offset)?).await,
-        None if args.pipeline => client.failed_pipelines(&args.topic, &filter).await,
         None => client.failed_jobs(&args.topic, &filter).await,
     };
-    if !args.pipeline && failed.is_ok() {
-        let outcomes = if filter.outcomes.is_empty() {
-            vec![Outcome::Failed, Outcome::DeadLettered]
-        } else {
-            filter.outcomes.clone()
-        };
-        super::pipeline::warn_of_later_failures(&client, &args.topic, &JobFilter { outcomes, ..filter }).await;
-    }
     failed.map_err(naming_flag)
 }

@@ -4,7 +4,7 @@ use arqon_proto::limits::PAYLOAD_SIZE_MAX;
 
 use arqon_admin::trace::{find_dead_letter, find_retry, is_effect_unknown};
 use arqon_sdk::wire::{JobDescription, JobProgress, JobState, JobWait, WaitReason};
-use arqon_sdk::{Client, Event, JobOutcome, Outcome};
+use arqon_sdk::{Client, Event, JobHandle, JobOutcome, Outcome};
 use serde_json::{Value, json};
 
 use super::{EventPosition, JobArgs, escaped, pipeline, progress_document, progress_text};
@@ -18,9 +18,9 @@ use crate::{Failure, output};
 pub struct ShowArgs {
     #[command(flatten)]
     job: JobArgs,
-    /// List each step that it has handed over to
-    #[arg(long)]
-    pipeline: bool,
+    /// List each step that it has handed over to; false shows the job's own state and result instead of the last step's
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pipeline: Option<bool>,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -37,7 +37,7 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let known = job.describe().await?;
     let is_over = matches!(known.state(), JobState::Done | JobState::Gone);
     let outcome = match is_over {
-        true => match job.result().await {
+        true => match job.step_result().await {
             Ok(outcome) => Some(outcome),
             // Permission to publish jobs does not imply permission to read results.
             Err(error) => {
@@ -57,15 +57,27 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     }
     let run = |offset| EventPosition { offset, ..position.clone() };
     retry.retry_job = retry.retry_job.or(known.latest_run.map(run));
-    let followed = pipeline::find(&job, result, args.pipeline).await?;
+    let all_steps = args.pipeline == Some(true);
+    let followed = pipeline::find(&job, result, all_steps).await?;
+    let own_result = result;
+    let (last, outcome) = match outcome.clone() {
+        Some(own) if args.pipeline != Some(false) && result.and_then(Event::handover).is_some() => {
+            last_step(&job, own).await.unwrap_or_else(|error| {
+                eprintln!("arqon: cannot read the result of the job's last step: {error}");
+                (known.clone(), None)
+            })
+        }
+        own => (known.clone(), own),
+    };
+    let result = outcome.as_ref().and_then(JobOutcome::result);
     if args.json {
-        let mut document = document(&known, result, &retry);
+        let mut document = document(&known, &last, result, &retry);
         document["pipeline"] = json!(followed.as_ref().map(pipeline::document));
         return output::json(&document);
     }
-    output::line(format_args!("{position}: {}", state_text(&known, outcome.as_ref())))?;
+    output::line(format_args!("{position}: {}", with_options(state_text(&last, outcome.as_ref()), &known)))?;
     if let Some(followed) = &followed {
-        pipeline::print(followed, args.pipeline)?;
+        pipeline::print(followed, all_steps)?;
     }
     let asked = super::position(&job);
     if position != asked {
@@ -73,10 +85,10 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
             "{asked} is the same job: a duplicate with the same job ID, or the copy written when it came due"
         ))?;
     }
-    if let Some(wait) = known.wait.as_ref().filter(|wait| wait.reason() != WaitReason::Delay) {
+    if let Some(wait) = last.wait.as_ref().filter(|wait| wait.reason() != WaitReason::Delay) {
         output::line(format_args!("why it waits: {}", escaped(&wait.message)))?;
     }
-    known.groups.iter().try_for_each(|group| print_group(&known, group, result))?;
+    known.groups.iter().try_for_each(|group| print_group(&known, group, own_result))?;
     if let Some(earlier) = known.retry_of.map(run) {
         output::line(format_args!("retry of {earlier}"))?;
     }
@@ -94,6 +106,12 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         None if outcome == Some(JobOutcome::Settled) => output::line("it has no result"),
         None => Ok(()),
     }
+}
+
+/// The last step so far of a job with the outcome `own`, and its outcome if it has ended.
+async fn last_step(job: &JobHandle, own: JobOutcome) -> Result<(JobDescription, Option<JobOutcome>), Failure> {
+    let (step, outcome) = job.follow(own, false).await?;
+    Ok((step.describe().await?, outcome))
 }
 
 fn print_group(job: &JobDescription, group: &JobProgress, result: Option<&Event>) -> Result<(), Failure> {
@@ -142,7 +160,7 @@ fn name(state: JobState) -> &'static str {
 }
 
 fn state_text(job: &JobDescription, end: Option<&JobOutcome>) -> String {
-    let state = match job.state() {
+    match job.state() {
         JobState::Gone => "no longer retained".to_owned(),
         JobState::Scheduled if job.wait.as_ref().is_some_and(|wait| wait.reason() == WaitReason::Join) => {
             format!("waiting for other jobs, until {} at the latest", format_time(job.due_ms))
@@ -166,7 +184,10 @@ fn state_text(job: &JobDescription, end: Option<&JobOutcome>) -> String {
             Some(JobOutcome::Settled) => "done".to_owned(),
             Some(JobOutcome::Gone) | None => "ended, outcome unknown".to_owned(),
         },
-    };
+    }
+}
+
+fn with_options(state: String, job: &JobDescription) -> String {
     let mut parts = vec![state];
     if job.priority != 0 {
         parts.push(format!("priority {}", job.priority));
@@ -200,7 +221,7 @@ fn wait_document(wait: &JobWait) -> Value {
     json!({ "reason": reason, "message": wait.message })
 }
 
-fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Value {
+fn document(job: &JobDescription, last: &JobDescription, result: Option<&Event>, retry: &Retry) -> Value {
     let time = |time_ms: u64| if time_ms == 0 { Value::Null } else { json!(time_ms) };
     let run = |offset: u64| format!("{}/{}/{offset}", job.topic, job.partition);
     let groups: Vec<Value> = job
@@ -223,13 +244,13 @@ fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Valu
         "topic": job.topic,
         "partition": job.partition,
         "offset": job.offset,
-        "state": name(job.state()),
+        "state": name(last.state()),
         "due_ms": time(job.due_ms),
         "expires_ms": time(job.expires_ms),
         "priority": job.priority,
         "job_id": if job.job_id.is_empty() { Value::Null } else { json!(job.job_id) },
         "needs": job.needs,
-        "wait": job.wait.as_ref().map(wait_document),
+        "wait": last.wait.as_ref().map(wait_document),
         "groups": groups,
         "outcome": result.map(|result| result.outcome().as_str()),
         "dead_letter": retry.dead_letter.as_ref().map(ToString::to_string),

@@ -33,9 +33,9 @@ pub(super) struct JobOptions {
     /// Wait for the results and print them in input order
     #[arg(long)]
     pub(super) wait: bool,
-    /// With --wait: follow handovers, and wait for the result of each job's last step
-    #[arg(long, requires = "wait")]
-    pub(super) pipeline: bool,
+    /// With --wait: wait for the last step of a job that hands over; false prints its reference [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "wait")]
+    pipeline: Option<bool>,
     /// With --wait: timeout for each job, measured from when it is written [default: none]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "wait")]
     pub(super) timeout: Option<Duration>,
@@ -80,6 +80,10 @@ impl DeliveryOptions {
 }
 
 impl JobOptions {
+    pub(super) fn follows_handovers(&self) -> bool {
+        self.pipeline.unwrap_or(true)
+    }
+
     /// The first job option that was given.
     pub(super) fn first(&self) -> Option<&'static str> {
         let given = [

@@ -79,7 +79,7 @@ pub(super) async fn report(args: &PublishArgs, follow_up: &JobHandle, count: usi
             false => output::line(format_args!("published {count} to {}, followed by {reference}", args.topic)),
         };
     }
-    let waiting = super::results::wait_for(follow_up, args.job_options.pipeline);
+    let waiting = super::results::wait_for(follow_up, args.job_options.follows_handovers());
     let waited = timeout(args.job_options.timeout.unwrap_or(Duration::MAX), waiting).await;
     let timed_out = |_| Failure::failed("timed out waiting for the result; the jobs keep running").at(&reference);
     let (outcome, last_step) = waited.map_err(timed_out)??;

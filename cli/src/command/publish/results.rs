@@ -1,10 +1,8 @@
 //! The results of published jobs, in input order.
 
 use std::collections::VecDeque;
-use std::sync::Once;
 use std::time::Duration;
 
-use arqon_proto::provenance::HANDOVER_SCHEMA;
 use arqon_sdk::{Client, Error, JobHandle, JobOutcome, Receipt};
 use serde_json::{Value, json};
 use tokio::task::{JoinError, JoinHandle};
@@ -19,19 +17,13 @@ use crate::{Failure, output};
 /// Describes [`JobOutcome::Gone`], which says nothing about whether the job itself is retained.
 pub(super) const RESULT_GONE: &str = "the job has ended, and its result, if it had one, is no longer retained";
 
-/// An outcome and, with --pipeline, the step that has it.
+/// An outcome and, if handovers are followed, the step that has it.
 type Ended = (JobOutcome, Option<String>);
 
 /// Waits for a job or, if it `follows` handovers, for its last step.
 pub(super) async fn wait_for(job: &JobHandle, follows: bool) -> Result<Ended, Error> {
     if !follows {
-        let outcome = job.result().await?;
-        if outcome.result().is_some_and(|result| &*result.schema == HANDOVER_SCHEMA) {
-            static WARNED: Once = Once::new();
-            let warning = "a job has handed over to another, whose outcome is unknown; pass --pipeline to wait for it";
-            WARNED.call_once(|| eprintln!("arqon: warning: {warning}"));
-        }
-        return Ok((outcome, None));
+        return Ok((job.step_result().await?, None));
     }
     let (step, outcome) = job.final_result().await?;
     Ok((outcome, Some(position(&step).to_string())))
@@ -64,7 +56,7 @@ impl PendingResults {
         Self {
             client,
             wait_timeout: options.timeout,
-            follows: options.pipeline,
+            follows: options.follows_handovers(),
             json,
             waiting: VecDeque::new(),
             ended_count: 0,

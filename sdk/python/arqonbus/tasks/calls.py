@@ -312,7 +312,8 @@ class Call(Generic[R_co]):
         job_id = self.task._job_options.get("job_id") or f"step-{origin.name}"
         # The bus may no longer deduplicate the id.
         since = datetime.fromtimestamp(origin.time_ms / 1_000, UTC) - CLOCK_SKEW
-        step = next(bus.list_jobs(topic, job_id=job_id, since=since, limit=1), None) if origin.is_repeated else None
+        earlier = bus.list_jobs(topic, job_id=job_id, since=since, limit=1, pipeline=False)
+        step = next(earlier, None) if origin.is_repeated else None
         parent = scoped_job.set(job.event)
         try:
             members = self._members(job_id)

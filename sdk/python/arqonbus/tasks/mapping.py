@@ -14,7 +14,7 @@ from ..connection import logger
 from ..errors import AccessDenied, BusError, Invalid, NotFound
 from ..event import JobOptions, new_event
 from ..job import run_blocking
-from ..listing import JobFilter, Pager, retry_all
+from ..listing import JobFilter, ListedJob, Pager, retry_all
 from ..pipelines import CancelledPipeline, cancelled_of
 from ..progress import Progress
 from ..sweep import Sweep, SweepPoint
@@ -108,7 +108,7 @@ class TaskMap(Generic[R_co]):
         bus = self._task.app.bus
         # Otherwise a later wait would retry the jobs that are from an earlier map of this name.
         self._sweep._is_cancelled = True
-        runs = [run for run in bus.list_jobs(self._task.topic, **_named(self.name)) if run.latest_run is None]
+        runs = [run for run in _runs_of(self._task, self.name) if run.latest_run is None]
         reports = []
         for first in range(0, len(runs), CANCEL_BATCH_SIZE):
             jobs = [bus.job_at(run.topic, run.partition, run.offset) for run in runs[first : first + CANCEL_BATCH_SIZE]]
@@ -120,7 +120,7 @@ class TaskMap(Generic[R_co]):
 
         This map keeps the outcomes that it has. `Task.attach` gives the new ones. See `TaskHandle.retry_pipeline`.
         """
-        steps = self._task.app.bus.failed_jobs(self._task.topic, **_named(self.name) | {"pipeline": True})
+        steps = self._task.app.bus.failed_jobs(self._task.topic, **_named(self.name))
         return retry_all(steps, live)
 
     def __repr__(self) -> str:
@@ -131,6 +131,11 @@ def _named(name: str) -> JobFilter:
     """Brokers have an index for a filter of exactly this form."""
     header = f'"{SWEEP_HEADER}"'
     return {"filter": f"{header} in event.headers && event.headers[{header}] == {json.dumps(name, ensure_ascii=False)}"}
+
+
+def _runs_of(task: Task[..., Any, Any], name: str) -> list[ListedJob]:
+    """The jobs of a map and their retries, without their later steps."""
+    return list(task.app.bus.list_jobs(task.topic, **_named(name) | {"pipeline": False}))
 
 
 def submit(
@@ -147,12 +152,12 @@ def submit(
     sweep.name, sweep.calls = name or f"{task.name}-{uuid4().hex[:12]}", calls
     if may_exist:
         sweep._expected_version = version or task.version
-        sweep._awaits_listed, sweep._listing = True, Pager(queue.name, None, _named(sweep.name) | {"pipeline": True})
+        sweep._awaits_listed, sweep._listing = True, Pager(queue.name, None, _named(sweep.name))
         try:
             run_blocking(sweep._list_back_to(None))
         except AccessDenied:
             # A filter needs permission to read the jobs.
-            sweep._listing = Pager(queue.name, None, {"pipeline": True})
+            sweep._listing = Pager(queue.name, None, {})
             run_blocking(sweep._list_back_to(None))
     try:
         if refusal := run_blocking(sweep._submit_rest()):
@@ -169,7 +174,7 @@ def submit(
 
 def attach(task: Task[..., Any, Any], name: str, progress: Progress) -> EagerSweep:
     bus, topic = task.app.bus, task.topic
-    jobs = {(job.partition, job.offset): job for job in bus.list_jobs(topic, **_named(name)) if job.retry_of is None}
+    jobs = {(job.partition, job.offset): job for job in _runs_of(task, name) if job.retry_of is None}
     if not jobs:
         raise NotFound(f"{topic} has no jobs of a map named {name!r}", "TARGET_NOT_FOUND", field="name")
     found, expected_count = [], len(jobs)

@@ -61,7 +61,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Of the jobs that had ended before this call, none from the returned offset on has handed over. It reads no log.
-    pub(crate) async fn handover_end(&self, at: &JobsPartition) -> Option<u64> {
+    pub async fn handover_end(&self, at: &JobsPartition) -> Option<u64> {
         let answer = self.source.find_steps(self.tenant, at, FindStepsRequest::default());
         Some(timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()?.handover_end)
     }
