@@ -22,7 +22,7 @@ from arqonbus.local import find_program
 
 SAMPLE_SECONDS = 0.1
 MAP_SIZE = 5_000
-app = App()
+app = App(replay_safe=True)
 
 
 @app.task

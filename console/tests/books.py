@@ -4,7 +4,7 @@ import os
 
 from arqonbus import App, Call
 
-app = App("books", version=os.environ["VERSION"])
+app = App("books", version=os.environ["VERSION"], replay_safe=True)
 
 
 @app.task

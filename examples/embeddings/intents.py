@@ -67,7 +67,7 @@ with LocalBus() as local, local.connect() as bus, tempfile.NamedTemporaryFile("w
         model = Classifier(file, {intent: texts[:5] for intent, texts in queries.items()})
         client = stack.enter_context(local.connect())
         client.register_operator(f"minilm-{version}", "intent", version=version)
-        client.subscribe("intent.jobs", model.handle, replays="no" if version == "1" else "only")
+        client.subscribe("intent.jobs", model.handle, replays="no" if version == "1" else "only", replay_safe=True)
         client.start()
         stack.callback(client.stop)
 

@@ -25,7 +25,7 @@ def short_lines(article: str) -> list[str]:
 
 VERSION = os.environ.get("VERSION", "1")
 split = {"1": sections, "2": plain_sections, "3": short_lines}[VERSION]
-app = App("search", version=VERSION)
+app = App("search", version=VERSION, replay_safe=True)
 
 
 @app.task

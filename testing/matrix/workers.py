@@ -30,6 +30,7 @@ def operator(run, group="workers", version="1", respond=lambda event: answer(eve
 
     if run.queue_kind == "batched":
         options["batch_size"] = 3
+    options["replay_safe"] = True
     client.subscribe(run.jobs, many if "batch_size" in options else one, group=group, labels=["gpu"], **options)
     client.start()
 

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use arqon_operators::{JobError, Operator, RunOptions};
+use arqon_sdk::{Client, Event, NewEvent, Replays, wire};
 use base64::Engine as _;
 use serde_json::{Value, json};
 
@@ -16,6 +18,51 @@ fn the_replay_demo_promotes_the_new_version() {
         (&reported["jobs"], &reported["replayed"], &reported["by_new_version"]),
         (&20.into(), &20.into(), &3.into())
     );
+}
+
+/// Accepts replays, and does not declare that it is replay-safe.
+struct Mailer;
+
+impl Operator for Mailer {
+    async fn run(&self, _: &Event, _: u32) -> Result<NewEvent, JobError> {
+        Ok(NewEvent::new("sent"))
+    }
+
+    fn replays(&self) -> Replays {
+        Replays::Only
+    }
+}
+
+#[test]
+fn an_operator_without_replay_safe_runs_only_replays_that_allow_effects() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    succeed(&mut cluster.arqon(&["topic", "create", "mail.jobs"]), b"");
+    succeed(&mut cluster.arqon(&["publish", "mail.jobs"]), b"{}\n");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let options = arqon_sdk::Options::new([cluster.text("server")], cluster.text("token"));
+    runtime.spawn(async move {
+        let registration = wire::OperatorRegistration {
+            operator_id: "mail-2".into(),
+            operator_type: "mail".into(),
+            version: "2".into(),
+            hardware_profile: "cpu".into(),
+            stage: "staging".into(),
+            ..Default::default()
+        };
+        let client = Client::connect(options).await.unwrap();
+        let options = RunOptions::new("mail.jobs", "g");
+        arqon_operators::run(&client, registration, options, Mailer, std::future::pending()).await.unwrap();
+    });
+    let start = ["replay", "start", "--source", "mail.jobs", "--operator", "mail@2", "--wait"];
+    succeed(&mut cluster.arqon(&start), b"");
+    succeed(cluster.arqon(&start).arg("--allow-effects"), b"");
+    let consume = ["consume", "mail.replays.results", "--from", "earliest", "--stop-at-end"];
+    let printed = succeed(&mut cluster.arqon(&consume), b"");
+    let results: Vec<_> = printed.lines().collect();
+    assert!(results[0].contains("replay_safe is not declared") && results[1].contains("sent"), "{printed}");
+    drop(runtime);
+    cluster.stop();
 }
 
 /// A genesis worker of `version` behind its shim.

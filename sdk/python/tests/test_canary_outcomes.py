@@ -32,7 +32,7 @@ class Trial:
     def __init__(self, cluster: LocalBus, stack: ExitStack) -> None:
         self.name = f"t{uuid.uuid4().hex[:8]}"
         self.bus = stack.enter_context(cluster.connect())
-        apps = [App(cluster.url, token=cluster.token) for _ in range(3)]
+        apps = [App(cluster.url, token=cluster.token, replay_safe=True) for _ in range(3)]
         for app in apps:
             stack.callback(app.stop)
         self.steps = apps[0]
@@ -150,7 +150,7 @@ def test_a_version_report_judges_its_slo_by_final_outcomes(trial: Trial, local_b
 
 def test_the_load_test_of_an_app_passes_with_handovers_only_for_its_own_step(local_bus: LocalBus) -> None:
     name = f"t{uuid.uuid4().hex[:8]}"
-    app = App(name, version="1", url=local_bus.url, token=local_bus.token)
+    app = App(name, version="1", url=local_bus.url, token=local_bus.token, replay_safe=True)
 
     @app.task(name=f"step-{name}")
     def step() -> int:
@@ -189,7 +189,7 @@ def test_an_app_canary_needs_jobs_to_complete_and_workers_for_an_added_task(loca
     name = f"t{uuid.uuid4().hex[:8]}"
 
     def start(stack: ExitStack, version: str, task: str) -> App:
-        app = App(name, version=version, url=local_bus.url, token=local_bus.token)
+        app = App(name, version=version, url=local_bus.url, token=local_bus.token, replay_safe=True)
         stack.callback(app.stop)
 
         @app.task(name=task)

@@ -44,7 +44,11 @@ class Trial:
         client = self.stack.enter_context(BusClient.connect(url, token=self.cluster.token))
         client.register_operator(self.name, self.name, version=version)
         client.subscribe(
-            self.jobs, lambda *_: (version == "2" and self.fault()) or {}, replays="also", labels=[f"v{version}"]
+            self.jobs,
+            lambda *_: (version == "2" and self.fault()) or {},
+            replays="also",
+            replay_safe=True,
+            labels=[f"v{version}"],
         )
         client.start()
         return client

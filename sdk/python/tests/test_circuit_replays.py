@@ -47,7 +47,9 @@ class Circuit:
         name, version = self[operator].split("@")
         client = self.stack.enter_context(self.local_bus.connect())
         client.register_operator(f"{name}-{version}", name, version=version)
-        client.subscribe(f"{name}.jobs", handle, replays="also" if version == "1" else "only", **options)
+        client.subscribe(
+            f"{name}.jobs", handle, replays="also" if version == "1" else "only", replay_safe=True, **options
+        )
         client.start()
         self.stack.callback(client.stop)
 
@@ -196,7 +198,7 @@ def test_an_edge_that_is_newer_than_the_jobs_leaves_them_unjudged(circuit: Circu
 
 def test_a_circuit_leads_through_a_join_into_a_compacted_topic(circuit: Circuit, bus: BusClient) -> None:
     def app_of(version: str) -> App:
-        app = App()
+        app = App(replay_safe=True)
         app.bus = bus
 
         @app.task(name=circuit["pad"], version=version)
@@ -285,7 +287,7 @@ def test_the_report_names_an_edge_that_was_edited(circuit: Circuit) -> None:
 def test_a_command_must_read_the_replayed_members_of_its_join(
     circuit: Circuit, bus: BusClient, prefix: str, job: str, kind: str
 ) -> None:
-    app = App()
+    app = App(replay_safe=True)
     app.bus = bus
 
     @app.task(name=circuit["a"])

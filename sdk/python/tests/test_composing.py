@@ -45,7 +45,9 @@ def test_a_replayed_job_submits_a_join_only_with_effects(local_bus: LocalBus, bu
     bus.submit(jobs, {})
     with local_bus.connect() as operator:
         operator.register_operator("splitter-1", "splitter", version="2")
-        operator.subscribe(jobs, lambda bus, _: str(bus.submit_join(children, [{}], then=children)), replays="only")
+        operator.subscribe(
+            jobs, lambda bus, _: str(bus.submit_join(children, [{}], then=children)), replays="only", replay_safe=True
+        )
         operator.start()
         for flags, count in ([], 0), (["--allow-effects"], 2):
             local_bus.run("replay", "start", "--source", jobs, "--operator", "splitter@2", "--wait", *flags, timeout=60)

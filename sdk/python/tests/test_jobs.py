@@ -270,7 +270,7 @@ def test_replayed_job_names_its_replay(bus: BusClient, local_bus: LocalBus, jobs
     arguments = ["replay", "start", "--source", jobs, "--operator", "generic@2"]
     environment = os.environ | {"ARQON_SERVER": local_bus.url, "ARQON_TOKEN": local_bus.token}
     subprocess.run([local_bus.program, *arguments], env=environment, check=True, capture_output=True)
-    with bus.worker(jobs, operator_id="second", name=presence.instance, replays="only") as worker:
+    with bus.worker(jobs, operator_id="second", name=presence.instance, replays="only", replay_safe=True) as worker:
         job = worker.next(timeout=30)
         assert job is not None
         assert job.replay is not None

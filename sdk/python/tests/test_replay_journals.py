@@ -30,7 +30,7 @@ def serve(stack: ExitStack, local: LocalBus, operator: str, function: Callable[[
     name, version = operator.split("@")
     client = stack.enter_context(local.connect())
     client.register_operator(f"{name}-{version}", name, version=version)
-    client.subscribe(f"{name}.jobs", handle, replays="also" if version == "1" else "only")
+    client.subscribe(f"{name}.jobs", handle, replays="also" if version == "1" else "only", replay_safe=True)
     client.start()
     stack.callback(client.stop)
 

@@ -26,7 +26,7 @@ def serve(local_bus: LocalBus, jobs: str) -> Iterator[Serve]:
         def start(version: str, handler: Any, capabilities: tuple[str, ...] = (), **options: Any) -> None:
             client = stack.enter_context(local_bus.connect())
             client.register_operator(f"{jobs}-{version}", jobs, version=version, capabilities=capabilities)
-            client.subscribe(jobs, handler, replays="also" if version == "1" else "only", **options)
+            client.subscribe(jobs, handler, replays="also" if version == "1" else "only", replay_safe=True, **options)
             client.start()
             stack.callback(client.stop)
 
@@ -146,7 +146,7 @@ def test_an_async_handler_cannot_write(local_bus: LocalBus, bus: BusClient, jobs
     async def main() -> dict[str, Any]:
         async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as client:
             await client.register_operator(jobs, jobs, version="2")
-            client.subscribe(jobs, handler, replays="only")
+            client.subscribe(jobs, handler, replays="only", replay_safe=True)
             running = asyncio.create_task(client.run_forever())
             status = await asyncio.to_thread(replay, bus, jobs)
             client.stop()
@@ -162,7 +162,7 @@ def test_an_async_handler_cannot_write(local_bus: LocalBus, bus: BusClient, jobs
 def test_a_job_s_scope_follows_its_replay(bus: BusClient, jobs: str, topic: str, effects: bool) -> None:
     bus.submit(jobs, {})
     bus.register_operator(jobs, jobs, version="2")
-    worker = bus.worker(jobs, operator_id=jobs, replays="only")
+    worker = bus.worker(jobs, operator_id=jobs, replays="only", replay_safe=True)
     bus.replays.start(jobs, f"{jobs}@2", allow_effects=effects)
     job = next_job(worker)
     with job.scope():
@@ -177,7 +177,7 @@ def test_a_loop_over_a_worker_cannot_write_until_it_ends(local_bus: LocalBus, bu
     async def loop() -> None:
         async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as client:
             await client.register_operator(jobs, jobs, version="2")
-            worker = await client.worker(jobs, operator_id=jobs, replays="only")
+            worker = await client.worker(jobs, operator_id=jobs, replays="only", replay_safe=True)
             bus.replays.start(jobs, f"{jobs}@2")
             async for _ in worker:
                 with pytest.raises(Invalid, match="allows no effects"):
@@ -188,7 +188,7 @@ def test_a_loop_over_a_worker_cannot_write_until_it_ends(local_bus: LocalBus, bu
     bus.submit(jobs, {})
     asyncio.run(loop())
     bus.register_operator(jobs, jobs, version="2")
-    for job in bus.worker(jobs, operator_id=jobs, replays="only"):
+    for job in bus.worker(jobs, operator_id=jobs, replays="only", replay_safe=True):
         job.complete({})
         with pytest.raises(Invalid, match="allows no effects"):
             bus.submit(jobs, {})

@@ -36,7 +36,7 @@ def operator(local_bus: LocalBus, bus: BusClient, jobs: str) -> Iterator[str]:
         for version, handler in (("1", old), ("2", new)):
             client = stack.enter_context(local_bus.connect())
             client.register_operator(f"{kind}-{version}", kind, version=version)
-            client.subscribe(jobs, handler, replays="also" if version == "1" else "only")
+            client.subscribe(jobs, handler, replays="also" if version == "1" else "only", replay_safe=True)
             client.start()
             stack.callback(client.stop)
         bus.map(jobs, [{"n": number, "text": TEXT} for number in range(6)]).rows()

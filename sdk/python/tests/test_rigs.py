@@ -51,7 +51,7 @@ class Rig:
 
     def serve(self, handler: Callable[[JobMessage], object], lease: float = 30.0, **options: Any) -> None:
         self.bus.register_operator(self.name, self.name, **options)
-        self.bus.subscribe(self.jobs, lambda bus, job: handler(job), lease=lease, replays="also")
+        self.bus.subscribe(self.jobs, lambda bus, job: handler(job), lease=lease, replays="also", replay_safe=True)
         self.bus.start()
 
     def submit(self, **payload: object) -> JobHandle:

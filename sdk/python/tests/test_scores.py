@@ -34,7 +34,7 @@ def replay(local_bus: LocalBus, bus: BusClient, jobs: str) -> Iterator[Replay]:
 
         client = stack.enter_context(local_bus.connect())
         client.register_operator(f"{kind}-{version}", kind, version=str(version))
-        client.subscribe(jobs, handle, replays="also" if version == 1 else "only")
+        client.subscribe(jobs, handle, replays="also" if version == 1 else "only", replay_safe=True)
         client.start()
         stack.callback(client.stop)
 

@@ -172,7 +172,7 @@ def test_replayed_jobs_are_batched(local_bus: LocalBus, bus: BusClient, jobs: st
         return [job.payload for job in batch]
 
     bus.register_operator("replayed-1", "replayed")
-    bus.subscribe(jobs, handle, batch_size=3, linger=60, replays="also")
+    bus.subscribe(jobs, handle, batch_size=3, linger=60, replays="also", replay_safe=True)
     bus.start()
     assert [ending(handle) for handle in submit(bus, jobs, 3)] == [{"n": n} for n in range(3)]
     local_bus.run("replay", "start", "--source", jobs, "--operator", "replayed@1", "--wait", timeout=30)

@@ -61,7 +61,7 @@ def test_an_unnamed_job_goes_to_the_handler_of_the_topics_first_schema(
 
 def test_conflicting_options_are_reported(bus: BusClient, jobs: str, caplog: pytest.LogCaptureFixture) -> None:
     bus.subscribe(jobs, answer("old"), schema=V1)
-    bus.subscribe(jobs, answer("new"), schema=V2, replays="also")
+    bus.subscribe(jobs, answer("new"), schema=V2, replays="also", replay_safe=True)
     assert f"handler of {jobs} for {V1}; to keep both, pass the same replays" in caplog.text
     wrong: Any
     for wrong in 1, [V1, ""], b"a":

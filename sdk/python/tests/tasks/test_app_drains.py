@@ -34,7 +34,7 @@ def status_when(local, version, holds):
 
 
 def deploy(stack, local, version, token=None):
-    app = App("search", version=version, url=local.url, token=token or local.token)
+    app = App("search", version=version, url=local.url, token=token or local.token, replay_safe=True)
     stack.enter_context(app.bus)
 
     @app.task

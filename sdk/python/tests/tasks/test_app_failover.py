@@ -79,7 +79,8 @@ class Search:
         self.client = self.define("client")
 
     def define(self, version):
-        app = App("search", version=version, url=self.cluster.info["server"], token=self.cluster.info["token"])
+        info = self.cluster.info
+        app = App("search", version=version, url=info["server"], token=info["token"], replay_safe=True)
         self.stack.enter_context(app.bus)
 
         @app.task

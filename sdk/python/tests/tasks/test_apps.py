@@ -32,7 +32,7 @@ class Team:
         self.bus = stack.enter_context(local.connect())
 
     def deploy(self, version, functions, replays="also", only=(), labels=(), **options):
-        app = App(self.name, version=version)
+        app = App(self.name, version=version, replay_safe=True)
         app.bus = self.bus
         for task, function in functions.items():
             app.task(name=f"{self.name}-{task}", **options)(function)
@@ -205,7 +205,7 @@ def test_a_replay_names_the_replays_of_retired_versions_that_it_deletes(team):
 
 def test_a_worker_without_an_app_warns_of_live_jobs_and_its_undo_needs_a_worker(team, jobs, caplog):
     def deploy(version, replays):
-        app = App()
+        app = App(replay_safe=True)
         app.bus = team.bus
         app.task(name=team.name, version=version)(same)
         app.start(replays=replays)

@@ -29,7 +29,7 @@ WORKER = f"{shlex.quote(sys.executable)} -m arqonbus worker"
 
 
 def pipeline(separator=None, *, is_total_safe=True, name=None):
-    app = App(name, version="2") if name else App()
+    app = App(name, version="2" if name else None, replay_safe=True)
 
     @app.task
     def count(words: list[str]) -> int:
@@ -312,7 +312,7 @@ def test_import_warns_of_a_cell_that_turns_numbers_into_text(tmp_path):
 
 
 def test_an_imported_set_is_judged_by_equality_or_by_a_score(tmp_path):
-    app = App()
+    app = App(replay_safe=True)
 
     @app.task
     def wrap(number: int) -> dict[str, int]:
@@ -332,7 +332,7 @@ def test_an_imported_set_is_judged_by_equality_or_by_a_score(tmp_path):
 
 
 def noisy(version, seed, shift=0.0):
-    app = App("meter", version=version)
+    app = App("meter", version=version, replay_safe=True)
 
     @app.task
     def measure(number: int) -> dict[str, float]:

@@ -39,7 +39,7 @@ class Pipeline:
 
     def deploy(self, define, version, replays, only=()):
         """`define(task, version)` declares the tasks, and returns the first."""
-        app = App(self.name, version=version)
+        app = App(self.name, version=version, replay_safe=True)
         app.bus = self.bus
 
         def task(**options):

@@ -37,7 +37,7 @@ class Letters:
         self.replays = Replays(bus)
 
     def deploy(self, version, *, words=str.split, length=len, add=sum, is_app=True, labels=(), is_size_safe=True):
-        app = App(self.name, version=version) if is_app else App()
+        app = App(self.name, version=version, replay_safe=True) if is_app else App(replay_safe=True)
         app.bus = self.bus
         options = {} if is_app else {"version": version}
 

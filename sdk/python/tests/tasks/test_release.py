@@ -70,7 +70,9 @@ def test_an_upgrade_needs_declarations_and_says_when_the_old_workers_can_stop(sh
     assert (code, replay_count(shop)) == (1, 0)
     assert f"not declared for {shop.name}-order," in reason
     assert step.startswith("next: ") and f"`arqon app release {shop.name}@2`" in step
-    assert f"not declared for {shop.name}-order," in shop.arqon("app", "replay", f"{shop.name}@2")[2]
+    code, _, errors = shop.arqon("app", "replay", f"{shop.name}@2")
+    assert (code, replay_count(shop)) == (1, 0)
+    assert f"not declared for {shop.name}-order," in errors
     undeclared.stop()
 
     shop.start("3", tasks(shop, hand_over, mailed), replay_safe=True)

@@ -190,7 +190,7 @@ def test_a_replay_compares_handovers_without_starting_them(app, bus, steps):
     old = app.task(route)
     app.start()
     old.map([1, -1]).results()
-    app.task(route, version="2")
+    app.task(route, version="2", replay_safe=True)
     app.start(replays="only")
     bus.replays.wait(name := bus.replays.start(old.topic, f"{old.name}@2"))
     assert [row["kind"] for row in bus.replays.diff(name).rows()] == ["changed", "equal"]
