@@ -12,9 +12,6 @@ on:
 permissions:
   contents: read
 
-env:
-  ARQON_PROTECT_DATA: "1"
-
 jobs:
   # The only job for pull requests: it has no secrets, and does not run inside the cluster.
   check:

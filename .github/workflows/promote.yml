@@ -24,9 +24,6 @@ permissions:
   contents: write
   pull-requests: write
 
-env:
-  ARQON_PROTECT_DATA: "1"
-
 jobs:
   promote:
     if: github.ref == 'refs/heads/main' && vars.ARQON_DEPLOY == 'true'

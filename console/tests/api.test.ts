@@ -89,7 +89,7 @@ test("a compacted topic is browsed over its gaps in both directions", async () =
   await cluster.arqon(["topic", "create", "table", "--compact"]);
   for (const key of "abc") await cluster.arqon(["publish", "table", "--key", key], "x\n".repeat(2_000));
   await call("POST", "/topics/table/events?key=b&tombstone=true");
-  await cluster.arqon(["topic", "compact", "table"]);
+  await cluster.arqon(["topic", "compact", "table", "--yes"]);
   for (const order of ["oldest", "newest"]) {
     const seen = [];
     for (let cursor: string | null = "0:0-6001"; cursor !== null;) {

@@ -18,7 +18,7 @@ def test_the_last_record_of_each_key_keeps_its_offset(kafka, brokers, name):
     send(kafka.producer(), name, *({"key": key, "value": value, "timestamp": 7} for key, value in written))
     with refused("INVALID_RECORD"):
         kafka.write(name, b"no key")
-    brokers.run("topic", "compact", name)
+    brokers.run("topic", "compact", name, "--yes")
     kept = [(it.offset(), it.key(), it.value(), it.timestamp()[1]) for it in kafka.read_all(name)]
     assert kept == [(offset, *written[offset], 7) for offset in (1, 4, 5)]
     assert kafka.read(name, 1, offset=2)[0].offset() == 4

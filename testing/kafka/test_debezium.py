@@ -124,7 +124,7 @@ def test_a_table_is_copied_and_every_change_is_answered(postgres, own_brokers, c
     worker.wait(TIMEOUT)
     change("c", 13)
     for topic in TOPIC, *INTERNAL_TOPICS:
-        brokers.run("topic", "compact", topic)
+        brokers.run("topic", "compact", topic, "--yes")
         records = kafka.read_all(topic)
         assert len({it.key() for it in records}) == len(records) < written_count(records), topic
         print(f"{topic} at the restart: {len(records)} of {written_count(records)} records")
@@ -133,7 +133,7 @@ def test_a_table_is_copied_and_every_change_is_answered(postgres, own_brokers, c
     table = catch_up()
     assert unchanged_rows() <= snapshot, "the connector has lost its position, and copied the table again"
 
-    brokers.run("topic", "compact", TOPIC)
+    brokers.run("topic", "compact", TOPIC, "--yes")
     records, results = kafka.read_all(TOPIC), [json.loads(it.value()) for it in kafka.read_all("mailing.results")]
     assert copy() == table and len(records) == 601
     assert len(results) == written_count(records)

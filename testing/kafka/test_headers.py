@@ -42,7 +42,7 @@ def test_a_circuit_compaction_and_a_backup_keep_them(kafka, brokers, topic, tmp_
     brokers.run("circuit", "apply", "-f", tmp_path / "circuit.yaml")
     kafka.write(topic, b"1", b"null", key=key, headers=EXCESS)
     wait_until(lambda: kafka.offset(table) == 2, "the circuit")
-    brokers.run("topic", "compact", table)
+    brokers.run("topic", "compact", table, "--yes")
     assert [(it.key(), it.value(), own_headers(it)) for it in kafka.read_all(table)] == [(key, None, EXCESS)]
 
     brokers.run("topic", "backup", topic, "--out", tmp_path / "backup")

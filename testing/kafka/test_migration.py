@@ -203,7 +203,7 @@ def test_a_live_cluster_moves_to_arqonbus_and_back(own_brokers, connect, stack, 
         terminal.expect("python migrate.py switch mirror.properties", 2, "MirrorMaker is still connected")
         assert arqon.read("heartbeats", 1) and arqon.read("kafka.checkpoints.internal", 1)
         assert "Could not sync ACL of topic orders" in log.read_text()
-    brokers.run("topic", "compact", "customers")
+    brokers.run("topic", "compact", "customers", "--yes")
     terminal.expect("python migrate.py compare mirror.properties", 1, "ledger/0: group audit has")
     terminal.step()
     terminal.expect("python migrate.py compare mirror.properties")

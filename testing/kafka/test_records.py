@@ -39,7 +39,7 @@ def test_headers_keep_their_bytes_and_order(kafka, bus, topic):
 
 
 def test_timestamps_survive(kafka, topic):
-    times = [1_700_000_000_000, 1, 4_000_000_000_000]
+    times = [1_700_000_000_000, 1, 1_750_000_000_000]
     send(kafka.producer(), topic, *({"timestamp": time} for time in times))
     assert [it.timestamp() for it in kafka.read(topic, 3)] == [(TIMESTAMP_CREATE_TIME, time) for time in times]
 

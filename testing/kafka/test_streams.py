@@ -71,7 +71,7 @@ def test_a_store_is_rebuilt_from_its_compacted_changelog(own_brokers, connect, t
     application.kill()
     application.wait()
     shutil.rmtree(state)
-    brokers.run("topic", "compact", CHANGELOG)
+    brokers.run("topic", "compact", CHANGELOG, "--yes")
     records = kafka.read_all(CHANGELOG)
     assert len(records) == 500
 

@@ -13,6 +13,7 @@ TYPE = "message.timestamp.type"
 AFTER = "message.timestamp.after.max.ms"
 BEFORE = "message.timestamp.before.max.ms"
 HOUR_MS = 3_600_000
+UNLIMITED = str(2**63 - 1)
 NOT_FOUND = (-1, -1)
 
 
@@ -33,6 +34,7 @@ def check_look_ups(kafka, topic, records):
 
 
 def test_look_ups_use_the_timestamps_that_consumers_see(kafka, bus, topic):
+    alter(kafka, topic, {AFTER: UNLIMITED})
     check_look_ups(kafka, topic, [])
     records = write(kafka, topic, 300, 100, 900, 900) + write(kafka, topic, 200, 500, 400, compression_type="zstd")
     check_look_ups(kafka, topic, records)
@@ -43,7 +45,15 @@ def test_look_ups_use_the_timestamps_that_consumers_see(kafka, bus, topic):
     check_look_ups(kafka, topic, records[4:])
 
 
-def test_microseconds_are_accepted_and_spoil_no_look_up(kafka, bus, topic):
+def test_a_timestamp_may_be_an_hour_ahead_by_default(kafka, topic):
+    now_ms = time.time_ns() // 1_000_000
+    with refused("INVALID_TIMESTAMP"):
+        write(kafka, topic, now_ms + 2 * HOUR_MS)
+    check_look_ups(kafka, topic, write(kafka, topic, now_ms + HOUR_MS // 2))
+
+
+def test_microseconds_spoil_no_look_up_where_they_are_accepted(kafka, bus, topic):
+    alter(kafka, topic, {AFTER: UNLIMITED})
     times = [100, time.time_ns() // 1_000, 4_000_000_000_000]
     records = write(kafka, topic, *times)
     assert [it.timestamp()[1] for it in kafka.read(topic, 3)] == times
@@ -92,7 +102,7 @@ def test_a_producer_continues_after_a_timestamp_beyond_the_limits(kafka, topic):
         with refused("INVALID_TIMESTAMP"):
             send(producer, topic, {"timestamp": now_ms + sign * 2 * HOUR_MS})
         send(producer, topic, {"timestamp": now_ms + sign * HOUR_MS // 2})
-    alter(kafka, topic, {AFTER: str(2**63 - 1)})
+    alter(kafka, topic, {AFTER: UNLIMITED})
     assert send(producer, topic, {"timestamp": now_ms * 1_000})[0].offset() == 2
 
 

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 from arqonbus import Invalid
-from clients import latest, send
+from clients import latest, refused, send
 from cluster import TIMEOUT
 
 
@@ -35,3 +35,17 @@ def test_a_tombstone_on_a_plain_topic_says_that_it_erases_nothing(kafka, brokers
     assert kafka.read(topic, 1)[0].value() is None
     with pytest.raises(Invalid, match="not compacted"):
         bus.delete_key(topic, "a")
+
+
+def test_a_native_tombstone_deletes_every_key_that_a_default_topic_has_accepted(kafka, bus, name):
+    assert bus.create_topic(name, partitions=3, compact=True).partitioner == "murmur2"
+    keys = [f"key-{number}" for number in range(20)]
+    send(kafka.producer(), name, *({"key": key, "value": b"1"} for key in keys))
+    # With murmur2, "a" belongs in partition 1.
+    with refused("INVALID_RECORD"):
+        send(kafka.producer(), name, {"key": b"a", "value": b"1", "partition": 0})
+    for key in keys:
+        bus.publish(name, key=key, tombstone=True)
+    records = kafka.read_all(name)
+    assert len({(it.key(), it.partition()) for it in records}) == len(keys)
+    assert latest(records) == {}

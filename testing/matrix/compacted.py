@@ -32,7 +32,7 @@ def write(run, writes):
 
 
 def compact(run):
-    run.arqon("topic", "compact", run.name)
+    run.arqon("topic", "compact", run.name, "--yes")
 
 
 def by_offset(events):
@@ -215,7 +215,7 @@ def key_from_payload(run):
 
 def trim(run):
     create(run)
-    run.arqon("topic", "trim", run.name, "--before-time", "1s")
+    run.arqon("topic", "trim", run.name, "--before-time", "1s", "--yes")
 
 
 PATHS = {

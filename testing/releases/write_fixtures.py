@@ -73,7 +73,7 @@ def add_events():
         run("topic create table --compact")
         for key, value in "a1", "b2", "a3":
             publish(f"table --key {key}", value)
-        run("topic compact table")
+        run("topic compact table --yes" if RELEASE >= (0, 6) else "topic compact table")
     # Enough to fill a segment, which can then leave the disk.
     run("topic create history", *(["--local-retention=1s"] if HAS_ARCHIVE else []))
     for number in range(8):

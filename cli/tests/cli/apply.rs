@@ -131,19 +131,28 @@ fn replication_changes_with_undeclared_companions_and_lowering_must_be_confirmed
 }
 
 #[test]
-fn more_partitions_come_with_a_warning_about_keys() {
+fn more_partitions_keep_key_order_unless_that_is_turned_off() {
     let site = Site::start();
     site.declare(&[("Topic", "a.jobs", "{}"), ("Topic", "e", "{}")]);
     site.apply("");
     succeed(&mut site.arqon("publish a.jobs"), b"job");
     site.declare(&[("Topic", "a.jobs", "{partitions: 2, queue: {concurrency: 4}}"), ("Topic", "e", "{partitions: 2}")]);
     let warnings = site.apply("")["warnings"].to_string();
-    for part in ["a.jobs --spread-keys", "1/2 of the queue's concurrency", "topic e: adding partitions moves keys"] {
+    for part in ["a.jobs --spread-keys", "1/2 of the queue's concurrency"] {
         assert!(warnings.contains(part), "{warnings}");
     }
     assert!(steps(&site.apply("")).is_empty());
-    let output = crate::running::run(&mut site.arqon("topic alter e --partitions 4"), b"");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("even one created later"), "{output:?}");
+    let keeps_order = || documents(&mut site.arqon("topic describe e --json"), b"")[0]["keep_key_order"] == true;
+    assert!(keeps_order());
+    succeed(&mut site.arqon("topic alter e --partitions 3 --keep-key-order false"), b"");
+    site.declare(&[("Topic", "e", "{partitions: 4, keep_key_order: false}")]);
+    site.apply("");
+    assert!(!keeps_order());
+    for line in ["topic alter e --partitions 5", "topic alter e --partitions 5 --dry-run"] {
+        assert!(fail(&mut site.arqon(line), b"", 1).contains("--keep-key-order false"));
+    }
+    succeed(&mut site.arqon("topic alter e --partitions 8"), b"");
+    assert!(keeps_order());
 }
 
 #[test]

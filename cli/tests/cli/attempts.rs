@@ -132,7 +132,7 @@ fn topic_commands_show_what_retention_does_with_unprocessed_jobs() {
     assert!(create(&limited).contains("kept at the size limit of 5000000 bytes, where new jobs are rejected"));
     let describe = || succeed(&mut cluster.arqon(&["topic", "describe", "b.jobs"]), b"");
     assert!(describe().contains("kept at the size limit of 5000000 bytes"));
-    succeed(&mut cluster.arqon(&["topic", "alter", "b.jobs", "--unworked-jobs", "drop"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "alter", "b.jobs", "--unworked-jobs", "drop", "--yes"]), b"");
     assert!(describe().contains("dropped at the size limit of 5000000 bytes"));
     assert!(create(&["c.jobs", "--retention-bytes", "5000000", "--unworked-jobs", "drop"]).contains(", and dropped"));
     let rejected = fail(&mut cluster.arqon(&["topic", "create", "b.events", "--unworked-jobs", "drop"]), b"", 2);

@@ -91,7 +91,7 @@ fn changes_on_every_port_are_recorded_for_their_tenant() {
         "publish system.audit",
         "consume system.audit",
         "topic delete system.audit --yes",
-        "topic alter system.audit --retention 1s",
+        "topic alter system.audit --retention 1s --yes",
     ] {
         fail(&mut with(&cluster, &root, args), b"forged\n", 1);
     }

@@ -260,7 +260,7 @@ fn a_directory_holds_the_backup_of_only_one_topic() {
     rejected(error, &["--out", "of tenant local in cluster local", "of tenant other"]);
 
     // A re-created topic is a different topic, whether or not it is shorter than the backup.
-    succeed(&mut cluster.arqon(&["topic", "delete", "a.events"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "delete", "a.events", "--yes"]), b"");
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     publish(&cluster, "a.events", 0..49);
     rejected(backup.rejected(&cluster, "a.events", 2), &["--out", "a topic a.events that was deleted"]);
@@ -493,7 +493,7 @@ fn large_payloads_large_results_and_artifacts_outlive_their_queue() {
     assert!(jobs.not_restored(&cluster, "c.jobs").contains(&damaged));
     assert_eq!(jobs.run(&cluster, "b.jobs")["damaged"], json!([damaged]));
 
-    printed(&cluster, "topic delete b.artifacts", 0);
+    printed(&cluster, "topic delete b.artifacts --yes", 0);
     let late = Backup(folder.path().join("late"));
     assert!(printed(&cluster, &format!("topic backup b.jobs --out {}", late.text()), 0).contains("lacks 2 artifacts"));
     assert!(late.not_restored(&cluster, "d.jobs").contains("--allow-missing"));
@@ -523,7 +523,7 @@ fn follow_ups_wait_for_their_restored_jobs() {
     a.run(&cluster, "a.jobs");
     b.run(&cluster, "b.jobs");
     assert_eq!(b.restore(&cluster, "beside.jobs")["written"], 1, "the original jobs still exist");
-    printed(&cluster, "topic delete a.jobs --all", 0);
+    printed(&cluster, "topic delete a.jobs --all --yes", 0);
     assert!(b.not_restored(&cluster, "d.jobs").contains("--joined"));
     a.restore(&cluster, "c.jobs");
     let restore = format!("topic restore {} --as d.jobs --joined {}", b.text(), a.text());

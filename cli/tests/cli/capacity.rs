@@ -66,7 +66,7 @@ fn a_node_rejects_replicas_over_its_file_limit_and_keeps_serving() {
     // Six replicas belong to system topics.
     succeed(&mut own(&["topic", "create", "mine"]), b"");
     succeed(&mut greedy(&["topic", "create", "many", "--partitions", "20"]), b"");
-    for args in [&["topic", "create", "more"][..], &["topic", "alter", "many", "--partitions", "21"]] {
+    for args in [&["topic", "create", "more"][..], &["topic", "alter", "many", "--partitions", "40"]] {
         let error = fail(&mut greedy(args), b"", 1);
         assert!(error.contains("can hold 27 under the open-file limit of 256") && error.contains("delete"), "{error}");
     }

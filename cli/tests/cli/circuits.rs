@@ -144,13 +144,13 @@ fn a_circuit_changes_while_events_flow() {
         (&"free".into(), &"orders/large".into())
     );
 
-    let error = fail(&mut cluster.arqon(&["topic", "delete", "a.large"]), b"", 1);
+    let error = fail(&mut cluster.arqon(&["topic", "delete", "a.large", "--yes"]), b"", 1);
     assert!(error.contains("orders"), "{error}");
     succeed(&mut cluster.arqon(&["circuit", "delete", "orders", "--yes"]), b"");
     order(8, 150);
     let error = fail(&mut cluster.arqon(&["circuit", "describe", "orders"]), b"", 1);
     assert!(error.contains("circuit \"orders\" does not exist"), "{error}");
-    succeed(&mut cluster.arqon(&["topic", "delete", "a.large"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "delete", "a.large", "--yes"]), b"");
     cluster.stop();
 }
 

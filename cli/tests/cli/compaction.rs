@@ -23,7 +23,7 @@ fn commands_read_over_gaps_and_never_add_a_default_retention() {
     text(&cluster, "publish table --key a", "1\n2\n");
     text(&cluster, "publish table --key b", "3\n");
     text(&cluster, "publish table --key b --tombstone", "");
-    assert_eq!(one(&cluster, "topic compact table")["partitions"][0]["compaction"]["events"], 2);
+    assert_eq!(one(&cluster, "topic compact table --yes")["partitions"][0]["compaction"]["events"], 2);
     assert_eq!(one(&cluster, "consume table --group g --limit 1")["offset"], 1);
     assert_eq!(one(&cluster, "consume table --group g --limit 1")["tombstone"], true);
     refused("trace table/0/2", "removed by compaction");
@@ -34,7 +34,7 @@ fn commands_read_over_gaps_and_never_add_a_default_retention() {
     let topic = one(&cluster, "topic alter table --compaction-lag 1h");
     assert!(topic["retention_ms"] == 0 && topic["compaction"]["tombstone_ms"] == 3_600_000, "{topic}");
     text(&cluster, "publish table --key a", "4\n");
-    refused("topic compact table", "held back by");
+    refused("topic compact table --yes", "held back by");
 
     text(&cluster, "quota set --stored-bytes 30KiB", "");
     text(&cluster, "publish table --key large", &"x".repeat(40_000));

@@ -37,7 +37,7 @@ fn commands_show_large_jobs_results_and_dead_letters() {
     }
     assert_eq!(json_of(&cluster, &format!("trace a.jobs/{position}"), "")["payload_size"], payload.len());
 
-    printed(&cluster, "topic delete a.artifacts", 0);
+    printed(&cluster, "topic delete a.artifacts --yes", 0);
     assert!(printed(&cluster, "consume a.jobs.dead --group late", 1).contains("--payload-references"));
     for command in ["consume a.jobs.dead --group late --limit 1 --payload-references", "dead list a.jobs", &show] {
         let event = json_of(&cluster, command, "");
@@ -71,7 +71,7 @@ async fn neither_a_cancelled_call_nor_a_failed_download_skips_an_event() {
     let result = json_of(&cluster, "consume b.results --from earliest --limit 1 --payload-references", "");
     assert_eq!(result["outcome"], "failed", "the error is in the artifact");
 
-    printed(&cluster, "topic delete b.artifacts", 0);
+    printed(&cluster, "topic delete b.artifacts --yes", 0);
     let mut consumer = client.consumer("b.jobs", ConsumerOptions::default()).await.unwrap();
     let mut member = client.group_consumer("b.results", "readers", GroupOptions::default()).await.unwrap();
     assert_eq!(member.next().await.unwrap(), Next::Assigned(vec![0]));

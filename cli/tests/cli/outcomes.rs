@@ -103,7 +103,7 @@ fn a_request_without_effect_says_so_and_succeeds() {
     let never_changes = [
         "dead retry demo.jobs --yes",
         "dead drop demo.jobs --yes",
-        "topic trim demo.jobs --partition 0 --before 0",
+        "topic trim demo.jobs --partition 0 --before 0 --yes",
         "cluster finish-upgrade",
         "cluster decommission 1 --cancel",
     ];

@@ -68,7 +68,7 @@ fn each_line_of_an_open_pipe_gets_its_receipt_immediately() {
         let receipt: Value = serde_json::from_str(&publish.line()).unwrap();
         assert_eq!(receipt["offset"], offset);
     }
-    succeed(&mut cluster.arqon(&["topic", "delete", "a.events"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "delete", "a.events", "--yes"]), b"");
     publish.input.write_all(b"four\n").unwrap();
     let error = publish.error();
     assert!(error.contains("line 4") && error.contains("3 published before"), "{error}");

@@ -99,7 +99,7 @@ fn a_search_follows_scheduled_jobs_and_reports_where_history_is_cut() {
         text(&cluster, "publish saved.events", &(0..50_000).map(noise).collect::<String>());
     }
     let log_start =
-        one(&cluster, "topic trim saved.events --partition 0 --before 2")["partitions"][0]["log_start"].clone();
+        one(&cluster, "topic trim saved.events --partition 0 --before 2 --yes")["partitions"][0]["log_start"].clone();
     text(
         &cluster,
         "circuit apply -f -",

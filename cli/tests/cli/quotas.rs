@@ -161,7 +161,7 @@ fn trimming_and_retention_free_the_quota_although_no_segment_is_full() {
     text(&cluster, "publish e", &events);
     let full = stored(&cluster);
     text(&cluster, &format!("quota set --stored-bytes {}", full / 2), "");
-    text(&cluster, "topic trim e --partition 0 --before 100", "");
+    text(&cluster, "topic trim e --partition 0 --before 100 --yes", "");
     assert!(stored(&cluster) < full / 2);
 
     cluster.stop();
@@ -169,7 +169,7 @@ fn trimming_and_retention_free_the_quota_although_no_segment_is_full() {
     text(&cluster, "publish e", "kept\n");
     assert_eq!(text(&cluster, "consume e --from earliest --stop-at-end", ""), "kept\n");
     assert!(stored(&cluster) < full / 2, "the trimmed part of the segment does not count after a restart");
-    text(&cluster, "topic alter e --retention 1s", "");
+    text(&cluster, "topic alter e --retention 1s --yes", "");
     eventually("the event expires", TIMEOUT, || one(&cluster, "topic describe e")["leaders"][0]["log_start"] == 101);
 }
 

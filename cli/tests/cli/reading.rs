@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use arqon_proto::wire::Partitioner;
 use serde_json::json;
 
 use crate::running::{Cluster, documents, fail, succeed};
@@ -31,12 +32,12 @@ fn a_position_file_delivers_each_event_once() {
         3,
         "the file overrides --from"
     );
-    succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "5"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "6"]), b"");
     publish("1\n2\n3\n4\n5\n6\n7\n8\n");
     assert_eq!(consume_new(&[]), ["1", "2", "3", "4", "5", "6", "7", "8"]);
 
     let before = fs::read(&file).unwrap();
-    succeed(&mut cluster.arqon(&["topic", "delete", "a.events"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "delete", "a.events", "--yes"]), b"");
     succeed(&mut cluster.arqon(&["topic", "create", "a.events", "--partitions", "5"]), b"");
     (0..9).for_each(|_| drop(publish("new\nnew\nnew\nnew\nnew\n")));
     let error = fail(&mut cluster.arqon(&["consume", "a.events", "--position", &path, "--stop-at-end"]), b"", 1);
@@ -53,8 +54,8 @@ fn a_backup_with_moved_keys_is_restored_only_without_keep_key_order() {
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let backup = folder.path().join("backup").display().to_string();
     let key =
-        (0..100).map(|number: u32| number.to_string()).find(|key| arqon_proto::partition_of(key.as_bytes(), 2) == 1);
-    succeed(&mut cluster.arqon(&["topic", "create", "a.events", "--keep-key-order"]), b"");
+        (0..100).map(|number: u32| number.to_string()).find(|key| Partitioner::Murmur2.partition_of(key.as_bytes(), 2) == 1);
+    succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     succeed(&mut cluster.arqon(&["publish", "a.events", "--key", &key.unwrap()]), b"created\n");
     succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "2"]), b"");
     succeed(&mut cluster.arqon(&["topic", "backup", "a.events", "--out", &backup]), b"");
@@ -82,7 +83,7 @@ fn topic_delete_reports_what_it_keeps_and_all_deletes_it() {
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"one\ntwo\n");
     succeed(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "2", "--exec", "cat"]), b"");
-    let reported = succeed(&mut cluster.arqon(&["topic", "delete", "a.jobs"]), b"");
+    let reported = succeed(&mut cluster.arqon(&["topic", "delete", "a.jobs", "--yes"]), b"");
     assert_eq!(reported, "deleted a.jobs\nkept: a.results (2 events), a.jobs.dead (0 events)\n");
     assert_eq!(topics(), ["a.jobs.dead", "a.results"]);
 
@@ -90,7 +91,7 @@ fn topic_delete_reports_what_it_keeps_and_all_deletes_it() {
     let reported = &documents(&mut cluster.arqon(&["topic", "delete", "a.jobs", "--all", "--yes", "--json"]), b"")[0];
     assert_eq!((&reported["deleted"], &reported["left"]), (&json!(true), &json!([])));
     assert_eq!(topics(), [""; 0]);
-    let error = fail(&mut cluster.arqon(&["topic", "delete", "a.jobs"]), b"", 1);
+    let error = fail(&mut cluster.arqon(&["topic", "delete", "a.jobs", "--yes"]), b"", 1);
     assert!(error.contains("TARGET_NOT_FOUND") && error.contains("a.jobs"), "{error}");
     cluster.stop();
 }

@@ -297,13 +297,13 @@ fn the_replay_results_topic_is_protected_and_deleted_with_its_queue() {
     make(1);
     succeed(&mut arqon(start), b"");
     assert!(succeed(&mut arqon("topic describe a.jobs"), b"").contains("replay idle: 1 events"));
-    assert!(fail(&mut arqon("topic delete a.replays.results"), b"", 1).contains("arqon replay cancel idle"));
+    assert!(fail(&mut arqon("topic delete a.replays.results --yes"), b"", 1).contains("arqon replay cancel idle"));
     for topic in ["a.jobs", "a.results", "a.jobs.dead"] {
-        succeed(&mut arqon(&format!("topic delete {topic}")), b"");
+        succeed(&mut arqon(&format!("topic delete {topic} --yes")), b"");
     }
     make(2);
     assert!(fail(&mut arqon(start), b"", 1).contains("arqon topic delete a.replays.results"));
-    assert!(succeed(&mut arqon("topic delete a.jobs --all"), b"").contains("deleted a.replays.results"));
+    assert!(succeed(&mut arqon("topic delete a.jobs --all --yes"), b"").contains("deleted a.replays.results"));
     make(2);
     succeed(&mut arqon(start), b"");
     succeed(&mut arqon("replay cancel idle"), b"");
@@ -410,7 +410,7 @@ fn invalid_replay_requests_are_rejected_with_the_reason() {
             !rejected.status.success() && reported.contains("was cancelled") && reported.contains("0 of"),
             "{reported}"
         );
-        succeed(&mut cluster.arqon(&["replay", "delete", "idle"]), b"");
+        succeed(&mut cluster.arqon(&["replay", "delete", "idle", "--yes"]), b"");
     }
     // A re-created topic has different jobs, so the replay is gone.
     succeed(&mut cluster.arqon(&wait), b"");

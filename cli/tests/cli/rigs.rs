@@ -39,7 +39,7 @@ fn exclusive_queues_budgets_and_stops_are_administered() {
         ("topic create b.jobs --results b.out", 1, ".results or .features"),
         ("topic create b.jobs --results plain.jobs", 1, "class jobs"),
         ("topic alter bowl.jobs --partitions 2", 1, "one partition"),
-        ("topic delete bowl.features", 1, "bowl.jobs"),
+        ("topic delete bowl.features --yes", 1, "bowl.jobs"),
         ("queue budget plain.jobs", 1, "exclusive"),
         ("queue budget missing.jobs", 1, "TARGET_NOT_FOUND"),
         ("queue budget bowl.jobs --runs -1", 2, "whole number"),
@@ -72,7 +72,7 @@ fn exclusive_queues_budgets_and_stops_are_administered() {
     // No gateway has confirmed, so the name may be wrong.
     assert!(errors(&cluster, "operator stop nvn --now", 1).contains("nvn"));
 
-    assert!(text(&cluster, "topic delete bowl.jobs --all", "").contains("deleted bowl.features\n"));
+    assert!(text(&cluster, "topic delete bowl.jobs --all --yes", "").contains("deleted bowl.features\n"));
     cluster.stop();
 }
 
@@ -91,7 +91,7 @@ fn a_restored_exclusive_queue_is_paused() {
     assert!(errors(&cluster, &restore, 1).contains("holds other events"));
     assert_eq!(paused(), json!([]), "a mistaken restore leaves the queue running");
 
-    text(&cluster, "topic delete a.jobs --all", "");
+    text(&cluster, "topic delete a.jobs --all --yes", "");
     let warnings = errors(&cluster, &restore, 0);
     assert!(warnings.contains("queue resume a.jobs") && warnings.contains("queue budget a.jobs"), "{warnings}");
     assert_eq!((&one(&cluster, "topic describe a.jobs")["exclusive"], paused()), (&json!(true), json!([""])));

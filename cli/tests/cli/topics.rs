@@ -44,7 +44,7 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     succeed(&mut cluster.arqon(&["publish", "a.events"]), b"one\ntwo\n");
     let args = ["topic", "alter", "a.events", "--retention", "1h", "--retention-bytes", "5000000", "--partitions", "3"];
     let reported = succeed(&mut cluster.arqon(&args), b"");
-    assert_eq!(reported, "a.events: 3 partitions, retention 1h or 4.77 MiB\n");
+    assert!(reported.starts_with("a.events: 3 partitions, retention 1h or 4.77 MiB\nkeeps key order"), "{reported}");
     let described = &documents(&mut cluster.arqon(&["topic", "describe", "a.events", "--json"]), b"")[0];
     assert_eq!((&described["retention_ms"], &described["retention_bytes"]), (&3_600_000.into(), &5_000_000.into()));
     assert_eq!(described["leaders"].as_array().unwrap().len(), 3);
@@ -55,7 +55,7 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     // Without strict retention the active segment is never deleted, so a small topic loses nothing.
     let reported = succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--strict-retention", "false"]), b"");
     assert!(reported.contains("(not strict)"), "{reported}");
-    let args = ["topic", "trim", "a.events", "--before-time", "0s", "--json"];
+    let args = ["topic", "trim", "a.events", "--before-time", "0s", "--json", "--yes"];
     let trimmed = &documents(&mut cluster.arqon(&args), b"")[0];
     assert_eq!(trimmed["partitions"][0]["log_start"], 0);
     assert_eq!(trimmed["partitions"].as_array().unwrap().len(), 3);
@@ -63,7 +63,7 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     crate::running::eventually("an exact trim", std::time::Duration::from_secs(60), || {
         documents(&mut cluster.arqon(&args), b"")[0]["partitions"][0]["log_start"] == 2
     });
-    let error = fail(&mut cluster.arqon(&["topic", "trim", "a.events", "--partition", "0", "--before", "9"]), b"", 1);
+    let error = fail(&mut cluster.arqon(&["topic", "trim", "a.events", "--partition", "0", "--before", "9", "--yes"]), b"", 1);
     assert!(error.contains("OFFSET_OUT_OF_RANGE") && error.contains("a.events/0 ends at offset 2"), "{error}");
 
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");

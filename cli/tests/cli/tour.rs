@@ -74,7 +74,7 @@ fn a_command_processes_the_jobs_of_a_queue() {
     assert_eq!(status["nodes"][0]["program"], version, "a node reports the version of its binary");
     assert!(reported.contains("between nodes: protocol version 2") && version.contains('-'), "{reported}");
     assert!(succeed(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"").contains("upper: settled to 2"));
-    succeed(&mut cluster.arqon(&["topic", "delete", "demo.jobs"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "delete", "demo.jobs", "--yes"]), b"");
     fail(&mut cluster.arqon(&["topic", "describe", "demo.jobs"]), b"", 1);
     cluster.stop();
 }

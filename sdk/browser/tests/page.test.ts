@@ -158,7 +158,7 @@ test("a job keeps its options, and reading its large result is an error", option
 test("a compacted topic has gaps and tombstones, and a keyless event fails alone", options, async () => {
   await cluster.arqon(["topic", "create", "devices", "--compact"]);
   const page = await open(cluster.up.token);
-  await page.exposeFunction("compact", () => cluster.arqon(["topic", "compact", "devices"]));
+  await page.exposeFunction("compact", () => cluster.arqon(["topic", "compact", "devices", "--yes"]));
   const seen = await page.evaluate(
     async ({ shield, token, library }) => {
       const client = ((await import(library)) as typeof Library).connect({ url: shield, getToken: () => token });

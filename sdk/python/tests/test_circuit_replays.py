@@ -338,7 +338,7 @@ def test_a_noisy_replay_holds_its_inputs_and_cannot_pass_without_them(circuit: C
     assert name in run("topic", "describe", queue)
     assert "untested_groups" not in str(bus.replays.diff(name).summary["verdict"])
 
-    run("topic", "trim", queue, "--partition=0", "--before=20")
+    run("topic", "trim", queue, "--partition=0", "--before=20", "--yes")
     diff = bus.replays.diff(name)
     assert diff.verdict != "pass"
     assert "removed the inputs of 20 of the jobs" in str(diff.summary["verdict"])

@@ -16,7 +16,7 @@ def test_tombstones_survive_compaction_and_forwarding(local_bus: LocalBus, bus: 
         bus.send(table, "keyless")
     bus.publish_many(table, [new_event(key="a"), new_event(key="b", tombstone=True)])
     assert [delivery.wait().offset for delivery in sent] == [0, 1]
-    local_bus.run("topic", "compact", table)
+    local_bus.run("topic", "compact", table, "--yes")
 
     for event in pickle.loads(pickle.dumps(list(bus.consume(table, stop_at_end=True)))):
         bus.publish(topic, event.payload, key=event.key, headers=event.headers)
@@ -30,7 +30,7 @@ def test_a_reader_that_a_pass_overtakes_misses_no_key(local_bus: LocalBus, bus: 
     bus.publish(table, "old", key="last")
     with bus.consume(table, stop_at_end=True) as events:
         bus.publish(table, "new", key="last")
-        local_bus.run("topic", "compact", table)
+        local_bus.run("topic", "compact", table, "--yes")
         assert [event.offset for event in events] == [*range(8), 9]
 
 

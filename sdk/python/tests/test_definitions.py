@@ -113,7 +113,7 @@ def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: An
         "results_topic": ("results", results, results),
         "exclusive": ("exclusive", True, True),
         "compression": ("compression", "zstd", "zstd"),
-        "partitioner": ("partitioner", "murmur2", "murmur2"),
+        "partitioner": ("partitioner", "xxh3", "xxh3"),
     }
     of_events = {"keep_key_order", "compaction", "message_size_max"}
     assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | of_events

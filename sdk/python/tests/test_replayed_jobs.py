@@ -200,7 +200,7 @@ def test_a_command_cannot_write(local_bus: LocalBus, bus: BusClient, jobs: str, 
     (tmp_path / "file").write_text("kept")
     job = "/".join(map(str, bus.submit(jobs, {}).location))
     arqon = shlex.quote(find_program())
-    refused = [f"publish {jobs}", f"topic delete {topic}", f"job cancel {job}", f"queue budget {jobs} --reset"]
+    refused = [f"publish {jobs}", f"topic delete {topic} --yes", f"job cancel {job}", f"queue budget {jobs} --reset"]
     manifest = "{{apiVersion: arqonbus/v1, kind: Topic, metadata: {{name: {}}}, spec: {{}}}}"
     (tmp_path / "old.yaml").write_text(manifest.format(topic))
     (tmp_path / "new.yaml").write_text(manifest.format(f"new-{topic}"))

@@ -280,8 +280,7 @@ async fn added_partitions_wait_until_the_group_has_committed_the_earlier_events(
     publish(&client(&cluster).await, 0..20).await;
     let grow = async |count| {
         let partitions = Some(count);
-        let keep_key_order = Some(true);
-        let request = wire::AlterTopicRequest { topic: TOPIC.into(), partitions, keep_key_order, ..Default::default() };
+        let request = wire::AlterTopicRequest { topic: TOPIC.into(), partitions, ..Default::default() };
         cluster.control(0).await.alter_topic(authorized(request, &cluster.admin())).await
     };
     assert!(grow(3).await.unwrap_err().message().contains("multiple of 2"));

@@ -293,7 +293,12 @@ async fn a_circuit_keeps_key_order_when_its_source_and_target_grow() {
         producer.flush().await.unwrap();
     };
     let grow = async |topic: &str, count| {
-        let change = wire::AlterTopicRequest { topic: topic.into(), partitions: Some(count), ..Default::default() };
+        let change = wire::AlterTopicRequest {
+            topic: topic.into(),
+            partitions: Some(count),
+            keep_key_order: Some(false),
+            ..Default::default()
+        };
         alter(&cluster, 0, change).await
     };
     for round in 0..3 {

@@ -307,7 +307,7 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
     let cluster = Cluster::start(1, &data);
     text(&cluster, "topic create new", "");
     publish(&cluster, "new");
-    text(&cluster, "topic trim new --partition 0 --before 8", "");
+    text(&cluster, "topic trim new --partition 0 --before 8 --yes", "");
     // The active segment stays, with three of the eight events.
     let is_freed = || topic_status(&cluster, "new")["local_bytes"].as_u64().is_some_and(|size| size < 1_000_000);
     eventually("events that were never uploaded leave the disk", TIMEOUT, is_freed);
@@ -390,7 +390,7 @@ fn one_tenant_is_restored_and_keeps_its_old_events_until_retention_is_released()
     assert!(text(&cluster, "audit", "").contains("RestoreCluster"));
     assert!(text(&cluster, "cluster status", "").contains("retention is held"));
     assert!(text(&cluster, "group list a --json", "").contains("\"g\""));
-    text(&cluster, "topic alter a --retention 1s", "");
+    text(&cluster, "topic alter a --retention 1s --yes", "");
     // A topic that is created after the restore is not held, and shows that retention has run.
     text(&cluster, "topic create later --retention 1s", "");
     text(&cluster, "publish later", "event\n");

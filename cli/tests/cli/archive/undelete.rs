@@ -66,11 +66,11 @@ fn queues_return_paused_with_their_results_and_ids_and_no_rig_fires_again() {
     let backup = back_up(&bus);
 
     refused(&bus, "topic undelete a.jobs --yes", "ALREADY_EXISTS");
-    assert_eq!(one(&bus, "topic delete a.jobs")["undo"]["also_replaced"], json!(["a.results", "a.jobs.dead"]));
+    assert_eq!(one(&bus, "topic delete a.jobs --yes")["undo"]["also_replaced"], json!(["a.results", "a.jobs.dead"]));
     let commands = "arqon topic delete a.results && arqon topic delete a.jobs.dead && arqon topic undelete a.jobs";
     refused(&bus, "topic undelete a.jobs --yes", commands);
-    text(&bus, "topic delete a.results", "");
-    text(&bus, "topic delete a.jobs.dead", "");
+    text(&bus, "topic delete a.results --yes", "");
+    text(&bus, "topic delete a.jobs.dead --yes", "");
     let other = text(&bus, "token --tenant other --subject ada --key token.pem --permission admin:*", "");
     let error = fail(bus.arqon("topic undelete a.jobs --yes").env("ARQON_TOKEN", other.trim()), b"", 1);
     assert!(error.contains("TARGET_NOT_FOUND"), "{error}");
@@ -93,7 +93,7 @@ fn queues_return_paused_with_their_results_and_ids_and_no_rig_fires_again() {
     // The open job fires after the backup, and the stop is not in the backup either.
     text(&bus, "work rig.jobs --group g --limit 1 --exec cat", "");
     text(&bus, "operator stop rig.jobs", "");
-    text(&bus, "topic delete rig.jobs --all", "");
+    text(&bus, "topic delete rig.jobs --all --yes", "");
     text(&bus, &format!("topic undelete rig.jobs --backup {backup} --yes"), "");
     let results = text(&bus, "consume rig.results --from earliest --limit 2", "");
     assert!(results.starts_with("done\n") && results.contains("EFFECT_UNKNOWN"), "{results}");
@@ -115,7 +115,7 @@ fn a_compacted_topic_returns_twice_from_one_backup_with_its_group_positions() {
     text(&bus, "topic create table --compact", "");
     text(&bus, "publish table --key a", "replaced\nfirst\n");
     text(&bus, "publish table --key b", "second\n");
-    text(&bus, "topic compact table", "");
+    text(&bus, "topic compact table --yes", "");
     assert_eq!(text(&bus, "consume table --group g --limit 1", ""), "first\n");
     let events = bus.events("table");
     let backup = back_up(&bus);
@@ -123,7 +123,7 @@ fn a_compacted_topic_returns_twice_from_one_backup_with_its_group_positions() {
         text(&bus, "publish table --key c", "later\n");
         assert_eq!(text(&bus, "consume table --group g --limit 2", ""), "second\nlater\n");
         assert_eq!(text(&bus, "consume table --group newer --limit 3", ""), "first\nsecond\nlater\n");
-        text(&bus, "topic delete table", "");
+        text(&bus, "topic delete table --yes", "");
         text(&bus, &format!("topic undelete table --backup {backup} --yes"), "");
         assert_eq!(bus.events("table"), events);
     }
@@ -140,7 +140,7 @@ fn a_restore_survives_a_failover_and_the_expiry_of_its_backup() {
     back_up(&bus);
     let has_event = |path: &Path| fs::read(path).is_ok_and(|bytes| bytes.windows(6).any(|it| it == b"before"));
     let originals: Vec<_> = files(&folder.path().join("archive")).into_iter().filter(|it| has_event(it)).collect();
-    text(&bus, "topic delete events", "");
+    text(&bus, "topic delete events --yes", "");
     let leader = bus.report("cluster status")["metadata_leader"].as_u64().unwrap();
     text(&bus, "topic undelete events --yes --no-wait", "");
     bus.processes.remove(&leader);

@@ -334,7 +334,7 @@ def test_cancelling_stops_the_driver_and_deleting_removes_the_journal(pipeline):
     assert driver.returncode == 1
     assert Report(pipeline.name, pipeline.run("replay", "diff", pipeline.name)).verdict == "inconclusive"
     assert len(journals()) == 1
-    pipeline.run("replay", "delete", pipeline.name)
+    pipeline.run("replay", "delete", pipeline.name, "--yes")
     assert journals() == []
 
 

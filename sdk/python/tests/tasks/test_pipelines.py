@@ -287,7 +287,7 @@ def test_a_join_holds_the_results_of_its_members_later_steps(app, bus, local_bus
     control = bus.submit(bus.create_topic("control.jobs").name, "")
     control.cancel()
     for topic in f"{tree.leaf.name}.results", f"{tree.split.name}.results", "control.results":
-        local_bus.run("topic", "alter", topic, "--retention", "1s")
+        local_bus.run("topic", "alter", topic, "--retention", "1s", "--yes")
     eventually(lambda: bus.offset_at("control.results", 0, "earliest") > 0)
     app.start(tree.total.name)
     assert join.result() == 3

@@ -171,6 +171,8 @@ async fn alter(access: &Access, index: usize, topics: &Topics, topic: &str, rand
         topic: topic.to_owned(),
         retention_ms: Some(retention_ms),
         partitions,
+        // The count need not be a multiple of the old one.
+        keep_key_order: Some(false),
         ..Default::default()
     };
     let done = call_control(access, index, async |mut control| control.alter_topic(authorized(access, request)).await);

@@ -55,14 +55,14 @@ fn a_live_target_gets_no_duplicates_and_all_events_at_reused_offsets() {
     run(&bus, &["circuit resume x"]);
     pass(&bus, "3", "b", "123");
     for (digit, expected) in [("4", "1234"), ("5", "12345")] {
-        run(&bus, &["circuit delete x --yes", "topic delete a"]);
+        run(&bus, &["circuit delete x --yes", "topic delete a --yes"]);
         undelete(&bus, &backup, "x/a (a -> b) returns paused");
         apply(&bus, &["a", "b"]);
         assert_eq!(one(&bus, "circuit describe x")["paused"], json!(["a"]));
         run(&bus, &["circuit resume x"]);
         pass(&bus, digit, "b", expected);
     }
-    run(&bus, &["circuit delete x --yes", "topic delete a", "topic alter b --partitions 3 --yes"]);
+    run(&bus, &["circuit delete x --yes", "topic delete a --yes", "topic alter b --partitions 4 --yes"]);
     undelete(&bus, &backup, "changed after the backup");
 }
 
@@ -75,7 +75,7 @@ fn a_whole_circuit_continues_after_a_failover_although_the_backup_is_newer_than_
     pass(&bus, "1", "d", "1");
     run(&bus, &["circuit delete x --yes"]);
     back_up(&bus);
-    run(&bus, &["topic delete b"]);
+    run(&bus, &["topic delete b --yes"]);
     text(&bus, "publish c --key k", "2");
     text(&bus, "publish a --key k", "3");
     let leader = bus.report("cluster status")["metadata_leader"].as_u64().unwrap();
@@ -97,7 +97,7 @@ fn an_edge_returns_with_its_second_end_and_derives_what_the_target_has_lost() {
         pass(&bus, "2", "b", "12");
         let source = format!("a --backup {}", back_up(&bus));
         pass(&bus, "3", "b", "123");
-        run(&bus, &["circuit delete x --yes", "topic delete a", "topic delete b"]);
+        run(&bus, &["circuit delete x --yes", "topic delete a --yes", "topic delete b --yes"]);
         let order = if is_source_first { [source, target] } else { [target, source] };
         undelete(&bus, &order[0], "is deleted too");
         undelete(&bus, &order[1], "returns paused");
@@ -113,7 +113,7 @@ fn an_edge_that_would_repeat_events_is_resumed_only_by_name() {
     create(&bus, &["a", "b", "c"]);
     let backup = format!("b --backup {}", back_up(&bus));
     pass(&bus, "1", "c", "1");
-    run(&bus, &["circuit delete x --yes", "topic delete b"]);
+    run(&bus, &["circuit delete x --yes", "topic delete b --yes"]);
     undelete(&bus, &backup, "c has outputs of events that b has lost");
     refused(&bus, "circuit resume x", "arqon circuit resume x b");
     run(&bus, &["circuit resume x a"]);
@@ -130,7 +130,7 @@ fn a_restored_rig_gets_no_job_again() {
     apply(&bus, &["a", "rig.jobs"]);
     let backup = format!("rig.jobs --backup {}", back_up(&bus));
     pass(&bus, "1", "rig.jobs", "1");
-    run(&bus, &["circuit delete x --yes", "topic delete rig.jobs --all", "quota set --partitions 1"]);
+    run(&bus, &["circuit delete x --yes", "topic delete rig.jobs --all --yes", "quota set --partitions 1"]);
     refused(&bus, "topic undelete rig.jobs --dry-run", "quota");
     run(&bus, &["quota set --partitions 100"]);
     undelete(&bus, &backup, "its next outputs reach rig.jobs");
