@@ -28,6 +28,12 @@ health() {
     kube exec "$health_pod" --container node -- arqon health --config /etc/arqonbus/config.toml "$@"
 }
 
+# Prints the cluster's status as JSON. It succeeds without a quorum too, because a deployment may be the repair.
+cluster_status() {
+    document=$(arqon cluster status --json) || [ -n "$document" ] || return
+    printf '%s\n' "$document"
+}
+
 # Runs a command until it succeeds, and leaves its output in $output. After TIMEOUT seconds, fails with that output.
 wait_for() {
     deadline=$(($(date +%s) + ${TIMEOUT:-900}))
@@ -92,5 +98,5 @@ connect() {
             --output 'go-template={{index .data "ca.crt" | base64decode}}' >"$ARQON_CA"
     fi
     # A Service routes to a pod a moment after it becomes ready.
-    wait_for arqon cluster status --json
+    wait_for cluster_status
 }

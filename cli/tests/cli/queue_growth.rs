@@ -101,8 +101,8 @@ fn a_dead_letter_whose_ordered_key_has_moved_does_not_hold_up_the_others() {
     let cluster = Cluster::start(1, &folder.path().join("data"));
     let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
     succeed(&mut arqon("topic create a.jobs --attempts-max 1"), b"");
-    // Of four partitions, "z" belongs to the first and "a" to the last.
-    for key in ["a", "z", "a"] {
+    // Of four partitions, "y" belongs to the first and "f" to the last.
+    for key in ["f", "y", "f"] {
         succeed(&mut arqon(&format!("publish a.jobs --key {key} --in-order")), b"job");
     }
     succeed(&mut arqon("work a.jobs --group g --until-empty --exec false"), b"");
@@ -127,8 +127,8 @@ async fn a_failed_job_whose_ordered_key_has_moved_is_retried_once_in_the_partiti
     let cluster = Cluster::start(1, &folder.path().join("data"));
     let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
     succeed(&mut arqon("topic create a.jobs --attempts-max 1"), b"");
-    // Of four partitions, "z" belongs to the first and "a" to the last.
-    for options in ["--key a --in-order", "--key z --in-order", "--key a"] {
+    // Of four partitions, "y" belongs to the first and "f" to the last.
+    for options in ["--key f --in-order", "--key y --in-order", "--key f"] {
         succeed(&mut arqon(&format!("publish a.jobs {options}")), b"job");
     }
     succeed(&mut arqon("work a.jobs --group g --until-empty --retry-on 75 --exec false"), b"");
@@ -149,7 +149,7 @@ fn a_group_that_starts_after_a_spread_runs_all_jobs_whatever_their_priority() {
     let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
     // These keys stay in partitions 1 and 0.
     let publish = |priority: &str| {
-        for key in ["j", "e"] {
+        for key in ["d", "b"] {
             succeed(&mut arqon(&format!("publish a.jobs --key {key} --in-order --priority {priority}")), b"job");
         }
     };
@@ -186,7 +186,7 @@ fn a_follow_up_is_not_retried_after_its_member_became_a_separate_job() {
     for queue in ["a.jobs", "b.jobs"] {
         succeed(&mut arqon(&format!("topic create {queue} --attempts-max 1")), b"");
     }
-    succeed(&mut arqon("publish a.jobs --key a --in-order --then b.jobs"), b"job");
+    succeed(&mut arqon("publish a.jobs --key f --in-order --then b.jobs"), b"job");
     for queue in ["a.jobs", "b.jobs"] {
         succeed(&mut arqon(&format!("work {queue} --group g --limit 1 --retry-on 75 --exec false")), b"");
     }

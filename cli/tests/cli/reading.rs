@@ -53,8 +53,9 @@ fn a_backup_with_moved_keys_is_restored_only_without_keep_key_order() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let backup = folder.path().join("backup").display().to_string();
-    let key =
-        (0..100).map(|number: u32| number.to_string()).find(|key| Partitioner::Murmur2.partition_of(key.as_bytes(), 2) == 1);
+    let key = (0..100)
+        .map(|number: u32| number.to_string())
+        .find(|key| Partitioner::Murmur2.partition_of(key.as_bytes(), 2) == 1);
     succeed(&mut cluster.arqon(&["topic", "create", "a.events"]), b"");
     succeed(&mut cluster.arqon(&["publish", "a.events", "--key", &key.unwrap()]), b"created\n");
     succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "2"]), b"");

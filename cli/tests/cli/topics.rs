@@ -63,7 +63,8 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     crate::running::eventually("an exact trim", std::time::Duration::from_secs(60), || {
         documents(&mut cluster.arqon(&args), b"")[0]["partitions"][0]["log_start"] == 2
     });
-    let error = fail(&mut cluster.arqon(&["topic", "trim", "a.events", "--partition", "0", "--before", "9", "--yes"]), b"", 1);
+    let error =
+        fail(&mut cluster.arqon(&["topic", "trim", "a.events", "--partition", "0", "--before", "9", "--yes"]), b"", 1);
     assert!(error.contains("OFFSET_OUT_OF_RANGE") && error.contains("a.events/0 ends at offset 2"), "{error}");
 
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");

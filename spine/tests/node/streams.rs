@@ -48,7 +48,7 @@ async fn a_stream_survives_a_leader_change_and_a_writer_restart() {
     for number in 0..100 {
         assert_eq!(first.write("a").await.unwrap(), number);
         if number == 50 {
-            let partition = arqon_sdk::partition_of(b"microphone-1", 3);
+            let partition = arqon_sdk::wire::Partitioner::Murmur2.partition_of(b"microphone-1", 3);
             let leader = cluster.leader_of(0, TOPIC, partition as usize).await;
             cluster.stop(leader).await;
             cluster.restart(leader).await;
