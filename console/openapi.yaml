@@ -15,8 +15,11 @@ paths:
     post:
       operationId: submitJob
       summary: Submit a job, and optionally wait for its result
+      description: The body may be compressed with gzip. The job continues the trace in the headers traceparent and tracestate.
       parameters:
         - { $ref: "#/components/parameters/wait" }
+        - { $ref: "#/components/parameters/pipeline" }
+        - { name: Idempotency-Key, in: header, schema: { type: string }, description: "The job's id, unless the query has one." }
         - { name: id, in: query, schema: { type: string }, description: "Makes the request idempotent: the queue runs one job for each id." }
         - { $ref: "#/components/parameters/key" }
         - { $ref: "#/components/parameters/schema" }
@@ -55,7 +58,7 @@ paths:
           description: A timestamp (RFC 3339 or Unix milliseconds), or a duration ago such as 2h.
         - { name: until, in: query, schema: { type: string }, description: As since. }
         - { name: where, in: query, schema: { type: string }, description: A CEL expression over `event` and its JSON payload `data`. }
-        - { name: pipeline, in: query, schema: { type: boolean }, description: "Follows handovers, and applies state to the last step." }
+        - { $ref: "#/components/parameters/pipeline" }
         - { name: limit, in: query, schema: { type: integer }, description: "1 to 1,000. The default is 50." }
         - { name: payload_size, in: query, schema: { type: integer }, description: "Adds this many bytes of each input and result, up to 4,096." }
         - { $ref: "#/components/parameters/cursor" }
@@ -94,7 +97,7 @@ paths:
     get:
       operationId: getJob
       summary: Get a job with its payload and result
-      parameters: [{ $ref: "#/components/parameters/wait" }]
+      parameters: [{ $ref: "#/components/parameters/wait" }, { $ref: "#/components/parameters/pipeline" }]
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Job" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -113,7 +116,7 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: retryJob
-      summary: Resubmit a job whose latest run failed or was dead-lettered
+      summary: Resubmit a job whose latest run failed or was dead-lettered, or the failed steps that it has handed over to
       requestBody:
         content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if the job may have fired. } } } } }
       responses:
@@ -132,7 +135,7 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: cancelJob
-      summary: Cancel a job
+      summary: Cancel a job, or the open steps that it has handed over to
       requestBody: { content: { application/json: { schema: { type: object, properties: { reason: { type: string } } } } } }
       responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
   /queues/{topic}/jobs/{partition}/{offset}/pipeline:
@@ -851,6 +854,7 @@ paths:
 components:
   securitySchemes: { bearer: { type: http, scheme: bearer, bearerFormat: JWT } }
   parameters:
+    pipeline: { name: pipeline, in: query, schema: { type: boolean }, description: "By default, a job that has handed over has the state and result of its last step. With false, it has its own." }
     topic: { name: topic, in: path, required: true, schema: { type: string } }
     partition: { name: partition, in: path, required: true, schema: { type: integer } }
     offset: { name: offset, in: path, required: true, schema: { $ref: "#/components/schemas/Int64" } }
@@ -913,7 +917,7 @@ components:
       properties:
         position: { $ref: "#/components/schemas/Position" }
         state: { type: string, description: "An outcome or state as in the filter of a listing; or ending, gone or unknown." }
-        ended: { type: boolean }
+        ended: { type: boolean, description: "There is nothing left to wait for, although the state may be unknown." }
         duplicate: { type: boolean, description: "On submission: the queue already had a job with this id." }
         status: { $ref: "#/components/schemas/JobDescription" }
         input: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
@@ -922,6 +926,7 @@ components:
         retry_of: { type: [string, "null"], description: The position of the run that it retries. }
         run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
         pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "Null unless it has handed over." }
+        handover: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }], description: "The job's own result, if that refers to its next step." }
         joined:
           type: [object, "null"]
           description: For the follow-up of a join, the jobs that it waits for. Only the first 200 are listed.
@@ -947,10 +952,10 @@ components:
         run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
         input: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
         result: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
-        pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "If it was asked for, and the job has handed over." }
+        pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "If the job has handed over. Its state, ended_ms and error are then those of the last step, and it has no result." }
     PipelineSummary:
       type: object
-      description: The final outcome of a job that has handed over. The job's own state, ended and result describe only its first step.
+      description: The last step of a job that has handed over.
       required: [state, reason, step_count, last_step]
       properties:
         state: { enum: [open, succeeded, failed, cancelled, unknown] }
@@ -1040,7 +1045,7 @@ components:
         since: { type: string, description: "A timestamp (RFC 3339 or Unix milliseconds), or a duration ago such as 2h." }
         until: { type: string, description: As since. }
         where: { type: string, description: A CEL expression over `event` and its JSON payload `data`. }
-        pipeline: { type: boolean, description: "Applies state to the last step. Retries and counts failed steps, or cancels whole pipelines." }
+        pipeline: { type: boolean, description: "By default, state applies to the last step, failed steps are retried, and open steps are cancelled. False looks only at the jobs themselves. True also cancels the members of a selected follow-up." }
         reason: { type: string, description: For a cancellation. }
         refire: { type: boolean, description: Also retry the jobs of an exclusive queue that may have fired. }
         confirm: { type: boolean, description: "Without it, the jobs are only counted." }

@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { gzipSync } from "node:zlib";
 import type { Output, Schemas } from "../ui/api";
 import { Cluster, lines } from "./cluster";
 import { Contract } from "./contract";
@@ -130,6 +131,44 @@ test("a script submits a job and waits for its result", async () => {
   );
   assert.deepEqual([blind.http, blind.ended, blind.result], [200, true, null]);
   assert.match(blind.warnings.join(), /cannot read the job's result/);
+});
+
+test("a submission honours Idempotency-Key, gzip and traceparent", async () => {
+  await cluster.arqon(["topic", "create", "headers.jobs"]);
+  const submit = async (headers: Record<string, string>, body: Uint8Array | string) => {
+    const response = await fetch(`${cluster.up.console_url}/api/v1/queues/headers.jobs/jobs`, {
+      method: "POST",
+      headers: { authorization: `Bearer ${cluster.up.token}`, ...headers },
+      body: typeof body === "string" ? body : new Uint8Array(body),
+    });
+    return { ...((await response.json()) as Job), http: response.status };
+  };
+  const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+  const gzip = { "content-encoding": "gzip" };
+  const payload = lines(20_000, (n) => n);
+  const first = await submit({ ...gzip, "idempotency-key": "one", traceparent, tracestate: "a=b" }, gzipSync(payload));
+  assert.deepEqual([first.http, first.status?.job_id, first.input?.payload], [202, "one", payload]);
+  const stored = await cluster.arqon("consume headers.jobs --from earliest --limit 1 --json".split(" "));
+  const event = JSON.parse(stored) as { traceparent: string; headers: Record<string, string> };
+  assert.deepEqual([event.traceparent, event.headers.tracestate], [traceparent, "a=b"]);
+  const again = await submit({ "idempotency-key": '"one"' }, payload);
+  assert.deepEqual([again.duplicate, again.position], [true, first.position]);
+
+  assert.equal((await submit(gzip, "plain")).http, 400);
+  assert.equal((await submit(gzip, gzipSync(payload).subarray(0, -1))).http, 400);
+  assert.equal((await submit(gzip, gzipSync("x".repeat(2 << 20)))).http, 413);
+  assert.equal((await submit({ "content-encoding": "br" }, "x")).http, 415);
+});
+
+test("a submission that waits gets its 202 when the console stops", async () => {
+  await cluster.arqon(["topic", "create", "stopped.jobs"]);
+  const [address, child] = await cluster.console(["--listen", "127.0.0.1:0"]);
+  const headers = { authorization: `Bearer ${cluster.up.token}` };
+  const waiting = raw(`http://${address}/api/v1/queues/stopped.jobs/jobs?wait=5m`, "POST", headers, "x");
+  await until<Jobs>("/queues/stopped.jobs/jobs", ({ jobs }) => jobs.length === 1);
+  child.kill("SIGTERM");
+  const { status, body } = await waiting;
+  assert.deepEqual([status, (JSON.parse(body) as Job).position], [202, "stopped.jobs/0/0"]);
 });
 
 test("a script can set every direct job option", async () => {
@@ -272,23 +311,21 @@ test("a pipeline has the outcome of its last step, and is retried and cancelled 
     [false, "0,book,true", "0,total,failed", "1,book,true", "1,count,succeeded", "1,book,true", "1,count,failed"],
   );
   const failed = "/queues/book.jobs/jobs?state=failed";
-  await until<Jobs>(
-    `${failed}&pipeline=true`,
-    ({ jobs }) => jobs.map((job) => job.pipeline?.state).join() === "failed,failed",
-  );
-  assert.deepEqual((await call<Jobs>("GET", failed)).jobs, []);
-  assert.equal(
-    (await call<Schemas["Selected"]>("POST", "/queues/book.jobs/jobs/retry", { pipeline: true })).matched,
-    2,
-  );
+  await until<Jobs>(failed, ({ jobs }) => jobs.map((job) => job.state).join() === "failed,failed");
+  assert.deepEqual((await call<Jobs>("GET", `${failed}&pipeline=false`)).jobs, []);
+  assert.equal((await call<Schemas["Selected"]>("POST", "/queues/book.jobs/jobs/retry", {})).matched, 2);
+  const [last, own] = [await call<Job>("GET", path), await call<Job>("GET", `${path}?pipeline=false`)];
+  assert.deepEqual([last.state, last.result?.outcome, own.state], ["failed", "failed", "succeeded"]);
+  assert.deepEqual(last.handover, own.result);
 
   const reader = await cluster.token("first-step", ["read:book.*"]);
-  assert.equal((await call<Job>("GET", path, undefined, reader)).pipeline?.state, "unknown");
+  assert.equal((await call<Job>("GET", path, undefined, reader)).state, "unknown");
   assert.equal((await call<Schemas["Timeline"]>("GET", `${path}/pipeline`, undefined, reader)).rows.length, 1);
 
   rmSync(broken);
   assert.equal((await call<Schemas["ChangedSteps"]>("POST", `${path}/pipeline/retry`)).changed, 2);
-  await until<Job>(path, (job) => job.pipeline?.state === "succeeded");
+  const repaired = await call<Job>("GET", `${path}?wait=1m`);
+  assert.deepEqual([repaired.state, repaired.ended, repaired.result?.payload], ["succeeded", true, "3"]);
   for (const command of ["retry", "cancel"])
     assert.equal((await call("POST", `${path}/pipeline/${command}`)).http, 409);
 
@@ -297,8 +334,12 @@ test("a pipeline has the outcome of its last step, and is retried and cancelled 
   await until<Schemas["Timeline"]>(`${joined}/pipeline`, ({ rows }) => rows.length === 6);
   assert.equal((await call<Schemas["ChangedSteps"]>("POST", `${joined}/pipeline/cancel`)).changed, 3);
   const single = await submitBook("c", "open");
-  await call("POST", "/queues/book.jobs/jobs/cancel", { pipeline: true, confirm: true });
-  for (const cancelled of [joined, single]) await until<Job>(cancelled, (job) => job.pipeline?.state === "cancelled");
+  const open = await call<Job>("GET", `${single}?wait=10ms`);
+  assert.deepEqual([open.state, open.ended, open.result], ["waiting", false, null]);
+  assert.equal((await call("POST", `${single}/cancel`)).http, 200);
+  const selected = await submitBook("d", "open");
+  await call("POST", "/queues/book.jobs/jobs/cancel", { confirm: true });
+  for (const cancelled of [joined, single, selected]) await until<Job>(cancelled, (job) => job.state === "cancelled");
 });
 
 // The app of the previous test is running, and count.jobs is paused.

@@ -59,7 +59,7 @@ def handover(run):
         return job.event.payload if succeeds else {"error": "broken"}
 
     def final_states():
-        return Counter(job.final_state for job in run.admin.list_jobs(run.jobs, pipeline=True))
+        return Counter(job.state for job in run.admin.list_jobs(run.jobs))
 
     run.create_queue()
     run.admin.create_topic(steps, partitions=1)
@@ -68,7 +68,9 @@ def handover(run):
     member_count = len(run.sent.get("join member", []))
     join_count = len(run.sent.get("follow-up", []))
     workers.operator(run, respond=hand_over)
-    run.wait_until(lambda: len(list(run.admin.list_jobs(run.jobs, state="done"))) >= run.job_count - join_count)
+    run.wait_until(
+        lambda: len(list(run.admin.list_jobs(run.jobs, state="done", pipeline=False))) >= run.job_count - join_count
+    )
     if "scheduled" in run.sent:
         skip_a_firing(run)
     assert run.admin.offset_at(steps, 0, "latest") == run.job_count - join_count, "the join did not wait for the steps"
@@ -79,5 +81,5 @@ def handover(run):
     client.subscribe(steps, run_step)
     client.start()
     run.wait_until(lambda: final_states() == Counter(succeeded=member_count, failed=run.job_count - member_count))
-    run.arqon("job", "retry", run.jobs, "--pipeline", "--yes")
+    run.arqon("job", "retry", run.jobs, "--yes")
     run.wait_until(lambda: final_states() == Counter(succeeded=run.job_count))

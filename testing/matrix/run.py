@@ -118,7 +118,7 @@ class Run:
             if result.cause.offset >= self.first_offset and (self.is_replay or result.cause.group in (self.group, "")):
                 event = events[result.cause.offset]
                 delivered[event.headers["case"]].append(SimpleNamespace(event=event, result=result))
-        self.history = [row for batch in self.bus.history(self.jobs) for row in batch.to_pylist()]
+        self.history = [row for batch in self.bus.history(self.jobs, pipeline=False) for row in batch.to_pylist()]
         outcomes = dict.fromkeys(self.kinds) | self.refused
         for kind in self.kinds.keys() - self.refused.keys():
             try:

@@ -46,6 +46,19 @@ fn pages_cover_all_partitions_through_a_shield() {
 }
 
 #[test]
+fn a_listing_scans_until_its_limit_however_long_that_takes() {
+    let (cluster, _folder) = queues();
+    let job = |n: u32| format!("{}\n", json!({"n": n, "items": Vec::from_iter(0..100)}));
+    let input: String = (0..2_000).map(job).collect();
+    succeed(&mut cluster.arqon(&["publish", "b.jobs"]), input.as_bytes());
+    // This filter takes longer than one page may scan.
+    let filter = "data.items.all(a,data.items.all(b,a>=0))?data.n<2:false";
+    let listed = json_of(&cluster, &format!("job list b.jobs --where {filter}"), "");
+    assert_eq!((listed["jobs"].as_array().unwrap().len(), &listed["cursor"]), (2, &Value::Null));
+    cluster.stop();
+}
+
+#[test]
 fn failed_and_dead_jobs_are_retried_once() {
     let (cluster, _folder) = queues();
     let exec = r#"read job; [ $job != dead ] && echo "{\"error\": \"$job\"}""#;

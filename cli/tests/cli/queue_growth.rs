@@ -194,7 +194,7 @@ fn a_follow_up_is_not_retried_after_its_member_became_a_separate_job() {
     succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --yes"), b"");
     let log_end = || documents(&mut arqon("topic describe b.jobs --json"), b"")[0]["leaders"][0]["log_end"].as_u64();
     let before = log_end().unwrap();
-    let output = run(&mut arqon("job retry b.jobs --pipeline --yes"), b"");
+    let output = run(&mut arqon("job retry b.jobs --yes"), b"");
     assert_eq!(output.status.code(), Some(1));
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.contains("separate jobs") && error.contains("may depend on those: 1"), "{error}");

@@ -100,7 +100,7 @@ export function Attempts({ at, job }: { at: Position; job: Schemas["Job"] }): JS
   const log = useLog(at);
   const attempts = new Map(log.data?.attempts);
   const groups = job.status?.groups ?? [];
-  const cause = job.result?.cause;
+  const cause = (job.handover ?? job.result)?.cause;
   // An attempt that logged nothing is known only from the job's state or its result.
   for (const { group, attempt, worker } of [...groups, ...(cause ? [{ ...cause, worker: cause.operator_id }] : [])]) {
     for (let number = Math.max(attempt - ATTEMPT_COUNT_MAX, 0) + 1; number <= attempt; number++) {

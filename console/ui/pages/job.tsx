@@ -25,7 +25,7 @@ function jobLink(header = ""): JSX.Element | undefined {
 }
 
 function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
-  const { status, input, result, retried_as, retry_of, run_us, joined, ended, pipeline } = job;
+  const { status, input, result, retried_as, retry_of, run_us, joined, ended, pipeline, handover } = job;
   const time = (ms?: string): string | false =>
     ms !== undefined && ms !== "0" && `${timestamp(ms).slice(0, 19)} (${relative(ms)})`;
   const sweep = input?.headers["arqonbus-sweep"];
@@ -33,13 +33,13 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
   return (
     <>
       {result?.error && <JobError error={result.error} severity={result.outcome === "cancelled" ? "info" : "bad"} />}
-      {pipeline?.last_step?.error && (
+      {!result && pipeline?.last_step?.error && (
         <JobError error={pipeline.last_step.error} severity={pipeline.state === "cancelled" ? "info" : "bad"} />
       )}
       {pipeline?.reason && (
         <Notice severity="warn">{`The outcome of its pipeline is unknown: ${pipeline.reason}`}</Notice>
       )}
-      {!ended && reasons.length > 0 && <JobError error={reasons.join("\n\n")} severity="warn" />}
+      {!ended && !pipeline && reasons.length > 0 && <JobError error={reasons.join("\n\n")} severity="warn" />}
       {!ended && status?.wait && <Notice severity="info">{`Waiting: ${status.wait.message}`}</Notice>}
       {retried_as && (
         <Notice severity="info">
@@ -62,7 +62,7 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
             Schema: input?.schema,
             "Derived from": input?.cause && causeLink(input.cause),
             Parent: !input?.cause && jobLink(input?.headers["arqonbus-parent"]),
-            "Handed over to": result?.schema === "arqonbus.handover.v1" && jobLink(result.headers["arqonbus-handover"]),
+            "Handed over to": handover && jobLink(handover.headers["arqonbus-handover"]),
             "Last step": pipeline?.last_step && <PositionLink position={pipeline.last_step.position} />,
             Sweep: sweep && (
               <a href={link(`jobs/${parsePosition(input.position).topic}`, { where: sweepFilter(sweep) })}>{sweep}</a>
@@ -85,7 +85,7 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
 }
 
 function pollMs({ ended, pipeline, warnings }: Output<typeof PATH>): number {
-  if (!ended || pipeline?.state === "open" || warnings.length > 0) return 1_000;
+  if (!ended || warnings.length > 0) return 1_000;
   // A later step may be retried from elsewhere.
   return pipeline && pipeline.state !== "succeeded" ? 10_000 : Infinity;
 }
@@ -128,10 +128,10 @@ function Commands({
       body: <Field name="reason" label="Reason" placeholder="optional; stored in the job's result" />,
       run: cancel,
     });
-  const canRetry = !retried_as && (state === "failed" || (state === "dead" && can("admin", at.topic)));
+  const canRetry = !pipeline && !retried_as && (state === "failed" || (state === "dead" && can("admin", at.topic)));
   return (
     <>
-      {(!ended || pipeline?.state === "open") && (
+      {!ended && (
         <Command icon={Ban} run={askToCancel}>
           Cancel {noun}
         </Command>
@@ -188,7 +188,7 @@ export function Job({ position }: { position: string }): JSX.Element {
                 )}
               </Card>
               <Card
-                title={job.pipeline ? "Result of this step" : "Result"}
+                title={job.pipeline ? "Result of the last step" : "Result"}
                 aside={job.result && <PositionLink position={job.result.position} />}
               >
                 {job.result ? (

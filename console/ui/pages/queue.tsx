@@ -159,7 +159,7 @@ export function JobTable({
           cell: ({ input, error, result, progress, pipeline }) => (
             <>
               {input && <span class="clip mono muted">{preview(input)}</span>}
-              {error && (
+              {error && !pipeline && (
                 <span class="text-bad" title={error}>
                   {causeOf(error)}
                 </span>
@@ -235,10 +235,7 @@ function Jobs({ topic }: { topic: string }): JSX.Element {
           </Command>
         )}
         {canChange && /^$|open|waiting|scheduled|running|retrying/.test(state) && (
-          <Command
-            icon={Ban}
-            run={() => changeMatching("cancel", topic, { ...filter, ...applyFilters(), pipeline: state === "open" })}
-          >
+          <Command icon={Ban} run={() => changeMatching("cancel", topic, { ...filter, ...applyFilters(), pipeline })}>
             Cancel {state || "open"}…
           </Command>
         )}

@@ -28,9 +28,7 @@ function useJobs(
         if (!(error instanceof ApiError) || error.isTransient) throw error;
       };
       const page = topic
-        ? await get("/queues/{topic}/jobs", { topic, ...filter, pipeline: true, cursor: rest }, signal).catch(
-            skipRefused,
-          )
+        ? await get("/queues/{topic}/jobs", { topic, ...filter, cursor: rest }, signal).catch(skipRefused)
         : undefined;
       const remaining = page?.cursor && page.jobs.length !== filter.limit ? [...others, [topic, page.cursor]] : others;
       return { rows: page?.jobs ?? [], cursor: remaining.length > 0 ? JSON.stringify(remaining) : null, warnings: [] };

@@ -7,7 +7,7 @@ use arqon_proto::{
     results_topic_of,
     wire::{self, JobState, Pipeline, PipelineQuery, PipelineState, frame::Body},
 };
-use arqon_sdk::{Client, FollowUp, NewEvent, Options, ProducerOptions, TopicOptions};
+use arqon_sdk::{Client, FollowUp, JobFilter, JobPage, NewEvent, Options, ProducerOptions, TopicOptions};
 use arqon_test_cluster::{Cluster, authorized, until};
 use bytes::BytesMut;
 
@@ -112,6 +112,35 @@ async fn with_final_outcome(client: &Client, outcome: wire::Outcome) -> Vec<u64>
     })
     .await;
     jobs
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_follows_a_handover_unless_it_is_asked_for_one_step() {
+    let (_cluster, client) = start().await;
+    join(&client, vec![plain()], "run").await;
+    hand_over(&client, "a.jobs", "b.jobs", STEP_ID).await;
+    let states = async |filter: &JobFilter| {
+        let page = client.list_jobs("a.jobs", filter, 10, None).await.unwrap();
+        Vec::from_iter(page.jobs.iter().map(JobPage::state_name))
+    };
+    let step_only = JobFilter { step_only: true, ..Default::default() };
+    assert_eq!(states(&JobFilter::default().state("open").unwrap()).await, ["waiting"]);
+    assert_eq!(states(&step_only).await, ["succeeded"]);
+
+    finish(&client, "b.jobs", Record { payload: r#"{"error": "broken"}"#.into(), ..Default::default() }).await;
+    let job = client.job_at("a.jobs", 0, 0).unwrap();
+    assert_eq!(job.result().await.unwrap().result().unwrap().job_error().unwrap(), "broken");
+    assert!(job.step_result().await.unwrap().result().unwrap().handover().is_some());
+    assert_eq!(states(&JobFilter::default().state("failed").unwrap()).await, ["failed"]);
+    assert_eq!(client.failed_jobs("a.jobs", &step_only).await.unwrap().count(), 0);
+    let failed = client.failed_jobs("a.jobs", &JobFilter::default()).await.unwrap();
+    assert_eq!(Vec::from_iter(failed.counts_by_topic()), [("b.jobs", 1)]);
+
+    let mut worker = client.worker("c.jobs", Default::default()).await.unwrap();
+    let follow_up = worker.next().await.unwrap().unwrap();
+    let member = client.joined_outcomes(&follow_up.event).unwrap().next().await.unwrap().unwrap();
+    assert_eq!(member.last_step.location(), ("b.jobs", 0, 0));
+    assert_eq!(member.outcome.unwrap().result().unwrap().job_error().unwrap(), "broken");
 }
 
 #[tokio::test(flavor = "multi_thread")]

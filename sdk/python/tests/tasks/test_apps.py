@@ -350,7 +350,7 @@ def test_a_retry_names_the_draining_version_and_can_move_to_the_live_one(team, c
         return x
 
     def retry(*flags):
-        command = [team.local.program, "job", "retry", queue, "--pipeline", "--yes", "--json", *flags]
+        command = [team.local.program, "job", "retry", queue, "--yes", "--json", *flags]
         environment = {"ARQON_SERVER": team.local.url, "ARQON_TOKEN": team.local.token}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
         assert json.loads(done.stdout)["count"] == 2
@@ -360,7 +360,7 @@ def test_a_retry_names_the_draining_version_and_can_move_to_the_live_one(team, c
         for job in jobs:
             with pytest.raises(JobFailed):
                 task.job(job.reference).result()
-        wait_until(lambda: team.bus.failed_jobs(queue, pipeline=True).count == 2)
+        wait_until(lambda: team.bus.failed_jobs(queue).count == 2)
 
     queue = team.bus.create_topic(team.queue("step"), attempts_max=1).name
     (task,) = team.deploy("1", {"step": broken}).tasks.values()

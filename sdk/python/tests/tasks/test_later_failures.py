@@ -1,5 +1,6 @@
-"""Commands that do not follow a pipeline say so when it has failed in a later step."""
+"""Without any option, commands fail for a pipeline that has failed in a later step."""
 
+import json
 import subprocess
 
 import pytest
@@ -9,7 +10,7 @@ from arqonbus import App, JobFailed
 TIMEOUT = 120
 
 
-def test_a_failure_in_a_later_step_is_not_silent(local_bus, bus, jobs):
+def test_a_failure_in_a_later_step_is_the_outcome_of_the_job(local_bus, bus, jobs):
     app = App(jobs.removesuffix(".jobs"), version="1", namespace=True)
     app.bus = bus
 
@@ -25,18 +26,26 @@ def test_a_failure_in_a_later_step_is_not_silent(local_bus, bus, jobs):
     def start():
         return total.join([divide.call(0)])
 
-    def messages(*arguments):
+    def run(*arguments):
         options = {"env": local_bus.environment, "input": "{}", "text": True, "capture_output": True}
-        return subprocess.run([local_bus.program, *arguments], timeout=TIMEOUT, check=True, **options).stderr
+        return subprocess.run([local_bus.program, *arguments], timeout=TIMEOUT, check=False, **options)
 
     app.start()
     try:
-        assert messages("job", "retry", start.topic, "--yes") == ""
+        job = start.submit()
         with pytest.raises(JobFailed) as failure:
-            start.submit().result(TIMEOUT)
+            job.result(TIMEOUT)
         assert "return 1 / n" in failure.value.traceback
-        assert "have failed in a later step" in messages("job", "list", start.topic, "--state=failed")
-        assert "have failed in a later step" in messages("job", "retry", start.topic, "--yes")
-        assert "has handed over" in messages("publish", start.topic, "--wait")
+        listed = json.loads(run("job", "list", start.topic, "--state=failed", "--json").stdout)
+        assert [row["state"] for row in listed["jobs"]] == ["failed"]
+
+        results = run("job", "results", f"{total.topic}/0/0")
+        assert (results.returncode, results.stdout) == (1, "\n")
+        assert "1 of 1 jobs did not succeed" in results.stderr and "ZeroDivisionError" in results.stderr
+
+        assert json.loads(run("job", "retry", start.topic, "--yes", "--json", "--pipeline=false").stdout)["count"] == 0
+        retried = json.loads(run("job", "retry", start.topic, "--yes", "--json").stdout)
+        assert retried["queues"] == {divide.topic: 1, total.topic: 1}
+        assert run("publish", start.topic, "--wait").returncode == 1
     finally:
         app.stop()

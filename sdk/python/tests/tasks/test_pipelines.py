@@ -19,7 +19,7 @@ def eventually(condition):
 
 
 def states(bus, task):
-    return Counter(job.state for job in bus.list_jobs(task.topic))
+    return Counter(job.state for job in bus.list_jobs(task.topic, pipeline=False))
 
 
 @pytest.fixture
@@ -54,44 +54,43 @@ def tree(app, bus):
     return SimpleNamespace(leaf=leaf, total=total, split=split, ran=ran, broken=broken)
 
 
-def test_a_wait_that_ends_at_a_handover_says_so(app, local_bus, tree):
-    app.start(tree.split.name)
-    command = [local_bus.program, "publish", tree.split.topic, "--wait"]
-    jobs = '{"x": 1}\n{"x": 2}\n'
-    ran = subprocess.run(command, env=local_bus.environment, input=jobs, capture_output=True, text=True, check=True)
-    assert ran.stderr.count("pass --pipeline for its final result") == 1
-
-
-def test_listings_histories_and_waits_offer_the_final_outcome(app, bus, local_bus, arqon, tree):
+def test_listings_histories_and_waits_have_the_final_outcome(app, bus, local_bus, arqon, tree):
     topic = tree.split.topic
     tree.broken[2] = ValueError("two")
     app.start(tree.split.name)
-    own = arqon(f"publish {topic} --key k --wait", input='{"x": 1}')
+    own = arqon(f"publish {topic} --key k --wait --pipeline=false", input='{"x": 1}')
     assert own["outcome"] == "succeeded" and "last_step" not in own
-    assert [job.final_state for job in bus.list_jobs(topic, state="open", pipeline=True)] == ["waiting"]
-    assert not list(bus.list_jobs(topic, state=["running", "done"], pipeline=True))
-    assert bus.history(topic, pipeline=True).to_pandas().final_outcome.tolist() == ["unfinished"]
+    assert [job.state for job in bus.list_jobs(topic, state="open")] == ["waiting"]
+    assert not list(bus.list_jobs(topic, state=["running", "done"]))
+    assert bus.history(topic).to_pandas().outcome.tolist() == ["unfinished"]
+    shown = arqon(f"job show {topic}/{own['partition']}/0")
+    assert (shown["state"], shown["outcome"], shown["result"]) == ("waiting", None, None)
 
     app.start(tree.leaf.name)
     with pytest.raises(BusError, match="ValueError: two"):
-        arqon(f"publish {topic} --key k --wait --pipeline", input='{"x": 2}')
+        arqon(f"publish {topic} --key k --wait", input='{"x": 2}')
     assert bus.job_at(topic, own["partition"], 0).result().json() == 1
     shield = f"--server {local_bus.info['shield']}"
-    assert not arqon(f"job list {topic} --state failed")["jobs"]
-    (failed,) = arqon(f"job list {topic} --state failed --pipeline {shield}")["jobs"]
-    assert (failed["state"], failed["final_state"]) == ("succeeded", "failed")
+    assert not arqon(f"job list {topic} --state failed --pipeline=false")["jobs"]
+    assert not list(bus.list_jobs(topic, state="failed", pipeline=False))
+    (failed,) = arqon(f"job list {topic} --state failed {shield}")["jobs"]
+    assert (failed["state"], failed["error"]) == ("failed", "ValueError: two")
+    assert arqon(f"job list {topic} --state failed --pipeline")["jobs"] == [failed]
     shown = arqon(f"job show {failed['job']} {shield}")
-    assert (shown["outcome"], shown["pipeline"]["steps"][1]["error"]) == ("succeeded", "ValueError: two")
+    assert (shown["outcome"], shown["error"]) == ("failed", "ValueError: two")
+    assert arqon(f"job show {failed['job']} --pipeline=false")["outcome"] == "succeeded"
 
     bus.submit(topic, {"x": 3}, key="k", delay=600).cancel()
-    table = bus.history(topic, pipeline=True).to_pandas()
-    assert table[["outcome", "final_outcome", "final_result"]].values.tolist() == [
+    table = bus.history(topic).to_pandas()
+    assert table[["outcome", "result"]].values.tolist() == [["succeeded", 1], ["failed", None], ["cancelled", None]]
+    assert (table.error[1], table.last_step[1]) == ("ValueError: two", f"{tree.leaf.topic}/0/1")
+    both = bus.history(topic, pipeline=True).to_pandas()
+    assert both[["outcome", "final_outcome", "final_result"]].values.tolist() == [
         ["handed-over", "succeeded", 1],
         ["handed-over", "failed", None],
         ["cancelled", "cancelled", None],
     ]
-    assert (table.final_error[1], table.last_step[1]) == ("ValueError: two", f"{tree.leaf.topic}/0/1")
-    assert "final_outcome" not in bus.history(topic).schema.names
+    assert bus.history(topic, pipeline=False).to_pandas().outcome[0] == "handed-over"
 
 
 def test_a_retry_resumes_at_the_failed_members_and_then_their_joins(app, bus, local_bus, arqon, tree):
@@ -102,7 +101,7 @@ def test_a_retry_resumes_at_the_failed_members_and_then_their_joins(app, bus, lo
     (root,) = arqon(f"job list {tree.split.topic} --where data.x==[1,[2,[3]],4]")["jobs"]
     job = tree.split.job(root["job"])
 
-    retried = arqon(f"job retry {job.reference} --pipeline --yes")
+    retried = arqon(f"job retry {job.reference} --yes")
     assert (retried["count"], retried["queues"]) == (4, {tree.leaf.topic: 2, tree.total.topic: 2})
     with pytest.raises(JobFailed):
         job.result()
@@ -115,7 +114,7 @@ def test_a_retry_resumes_at_the_failed_members_and_then_their_joins(app, bus, lo
     assert Counter(tree.ran) == {1: 1, 2: 3, 3: 1, 4: 4}
     assert states(bus, tree.split) == {"succeeded": 7}
     join = f"{tree.total.topic}/0/{job.pipeline().steps[-1].offset}"
-    assert local_bus.run("job", "results", join, "--pipeline").split() == ["1", "5", "4"]
+    assert local_bus.run("job", "results", join).split() == ["1", "5", "4"]
 
 
 def test_a_member_is_retried_while_its_join_waits_for_another(app, bus, tree):
@@ -135,7 +134,7 @@ def test_a_cancellation_ends_all_members_except_shared_ones(app, bus, arqon, tre
     other = tree.split.submit(100)
     mapped = tree.split.map([5])
     eventually(lambda: states(bus, tree.split) == {"succeeded": 7})
-    cancelled = arqon(f"job cancel {job.reference} --pipeline")
+    cancelled = arqon(f"job cancel {job.reference}")
     assert [cancelled[field] for field in ("cancelled", "count", "shared")] == [True, 4, 1]
     assert job.cancel_pipeline() == CancelledPipeline(cancelled=0, shared=1)
     assert mapped.cancel_pipelines().cancelled == 1
@@ -207,7 +206,7 @@ def test_an_endless_chain_of_instant_steps_ends_at_the_cancelled_step(app, bus, 
     job = (tree.total.join([loop.call(1)]) if is_member else loop.call(1)).submit()
     eventually(lambda: len(ran) > 10)
     assert job.cancel_pipeline().cancelled == 1 + is_member
-    eventually(lambda: not list(bus.list_jobs(loop.topic, state="open")))
+    eventually(lambda: not list(bus.list_jobs(loop.topic, state="open", pipeline=False)))
     (first,) = bus.list_jobs(loop.topic, filter="data.number == 1")
     pipeline = bus.job_at(loop.topic, first.partition, first.offset).pipeline()
     assert pipeline.state == "cancelled" and max(ran) <= pipeline.step_count

@@ -51,7 +51,7 @@ def chain(app, bus):
 
 
 def count(bus, task, state):
-    return len(list(bus.list_jobs(task.topic, state=state)))
+    return len(list(bus.list_jobs(task.topic, state=state, pipeline=False)))
 
 
 @pytest.mark.parametrize("is_sweep", [False, True])
@@ -159,7 +159,7 @@ def test_no_join_is_retried_above_an_expired_member(app, bus, local_bus, chain):
         job.result()
     chain.broken.clear()
     with pytest.raises(BusError, match=r"(?s)it has expired.*retried 1 step .* left out 3"):
-        local_bus.run("job", "retry", job.reference, "--pipeline", "--yes")
+        local_bus.run("job", "retry", job.reference, "--yes")
     with pytest.raises(BusError, match="steps retried: 0.*it has expired"):
         job.retry_pipeline()
     assert len(list(bus.list_jobs(chain.collect.topic))) == 2
