@@ -1,5 +1,6 @@
 //! Circuits: their manifests, changes to them, and their JSON form.
 
+pub(crate) mod backlog;
 mod files;
 pub(crate) mod manifest;
 pub(crate) mod plan;

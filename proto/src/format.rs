@@ -86,5 +86,7 @@ features! {
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
     20  PlacedKeys         "A new compacted topic without Kafka settings refuses keys outside their partition."
     20  RestoredPromotions "The restore of a queue brings back its promotions and its place in apps."
+    20  EdgeRenames        "A renamed edge keeps its offsets, and an edge that replaces a paused one is paused."
+    20  EdgeJobIds         "An edge partitions jobs without a key by their id."
     20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
 }

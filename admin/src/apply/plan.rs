@@ -345,12 +345,13 @@ impl Planner<'_> {
         for (name, circuit) in &self.files.objects.circuits {
             let current = self.tenant.objects.circuits.get(name);
             let edges_before = current.map_or_else(Vec::new, |current| current.edges.clone());
-            if changes(&edges_before, &circuit.edges).is_empty() {
+            let edges = self.completed_edges(circuit);
+            if changes(&edges_before, &edges).is_empty() {
                 continue;
             }
             let action = Action::ApplyCircuit(wire::ApplyCircuitRequest {
                 name: name.clone(),
-                edges: circuit.edges.clone(),
+                edges,
                 // A change that another client makes meanwhile is not overwritten.
                 expected_revision: Some(current.map_or(0, |current| current.revision)),
                 ..Default::default()
@@ -359,6 +360,19 @@ impl Planner<'_> {
             self.push(Step { edges_before, ..step })?;
         }
         Ok(())
+    }
+
+    /// The edges as the cluster would store them.
+    fn completed_edges(&self, circuit: &wire::Circuit) -> Vec<wire::EdgeSpec> {
+        let wanted = &self.files.objects.circuits;
+        let unlisted = self.tenant.objects.circuits.values().filter(|it| !wanted.contains_key(&it.name));
+        let kept = unlisted.filter(|it| self.plan.unlisted.contains(&Id::new(Kind::Circuit, &it.name)));
+        let others = wanted.values().filter(|it| it.name != circuit.name).chain(kept);
+        let others: Vec<_> = others.flat_map(|it| &it.edges).collect();
+        let class_of = |topic: &str| self.dry_run.topic(&self.tenant.name, topic).map(|(config, _)| config.class);
+        let mut edges = circuit.edges.clone();
+        wire::EdgeSpec::complete_job_options(&circuit.name, &mut edges, &others, class_of);
+        edges
     }
 
     /// The highest stages come first, so that a version is approved before the one it replaces is withdrawn.

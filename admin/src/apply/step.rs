@@ -71,6 +71,15 @@ impl Step {
         }
     }
 
+    /// As [`crate::circuit::Plan::risks`].
+    ///
+    /// # Errors
+    /// The control plane is unreachable or rejects a request.
+    pub async fn edge_risks(&self, control: &mut Control) -> Result<Vec<String>, Error> {
+        let Action::ApplyCircuit(request) = &self.action else { return Ok(Vec::new()) };
+        crate::circuit::backlog::risks(control, &request.name, &self.edges_before, &request.edges).await
+    }
+
     pub fn lines(&self) -> Vec<String> {
         let sign = match self.verb {
             Verb::Create => '+',

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tonic::Status;
 
 use super::{edge_document, fields};
-use crate::Control;
+use crate::{Control, Error};
 
 /// A change to one edge.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -18,12 +18,14 @@ pub enum Change<'a> {
 /// The changes from the edges `before` to the edges `after`. The order of edges is ignored.
 pub fn changes<'a>(before: &'a [EdgeSpec], after: &'a [EdgeSpec]) -> Vec<Change<'a>> {
     let named = |edges: &'a [EdgeSpec], name: &str| edges.iter().find(|edge| edge.name == name);
-    let kept = after.iter().filter_map(|after| match named(before, &after.name) {
+    let renamed = |edge: &EdgeSpec| edge.renamed_from(before, after).filter(|_| !edge.earliest);
+    let kept = after.iter().filter_map(|after| match named(before, &after.name).or_else(|| renamed(after)) {
         None => Some(Change::Added(after)),
         Some(before) if before == after => None,
         Some(before) => Some(Change::Changed { before, after }),
     });
-    let removed = before.iter().filter(|before| named(after, &before.name).is_none()).map(Change::Removed);
+    let is_kept = |old: &EdgeSpec| after.iter().any(|new| new.name == old.name || renamed(new) == Some(old));
+    let removed = before.iter().filter(|old| !is_kept(old)).map(Change::Removed);
     kept.chain(removed).collect()
 }
 
@@ -56,7 +58,9 @@ impl Change<'_> {
                 let is_moved = (&before.from, &before.to) != (&after.from, &after.to);
                 let start = if after.earliest { "the oldest retained event" } else { "the next event" };
                 let restart_note = is_moved.then(|| format!("    (its topics changed, so it restarts from {start})"));
-                std::iter::once(format!("~ {}", after.name)).chain(lines).chain(restart_note).collect()
+                let old_name = (before.name != after.name).then(|| format!(" (renamed from {})", before.name));
+                let title = format!("~ {}{}", after.name, old_name.unwrap_or_default());
+                std::iter::once(title).chain(lines).chain(restart_note).collect()
             }
         }
     }
@@ -116,6 +120,15 @@ impl Plan {
 
     pub(super) fn changes(&self) -> Vec<Change<'_>> {
         changes(self.before.as_ref().map_or(&[], |before| &before.edges), &self.after)
+    }
+
+    /// One sentence for each edge that would skip or repeat events, which the user must confirm.
+    ///
+    /// # Errors
+    /// The control plane is unreachable or rejects a request.
+    pub async fn risks(&self, control: &mut Control) -> Result<Vec<String>, Error> {
+        let before = self.before.as_ref().map_or(&[][..], |before| &before.edges);
+        super::backlog::risks(control, self.name(), before, &self.after).await
     }
 
     pub fn name(&self) -> &str {

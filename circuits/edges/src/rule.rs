@@ -3,7 +3,7 @@
 use arqon_expressions::{CompileError, Expression, ResultType, Value};
 use arqon_proto::limits::HOP_COUNT_MAX;
 use arqon_proto::{
-    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass, is_job_header,
+    ARTIFACTS_HEADER, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass, is_job_header,
     is_tombstone, retried_run,
     wire::{EdgeDefinition, EdgeTarget, RecordExtension},
 };
@@ -13,9 +13,10 @@ use ring::digest::{Context, SHA256};
 
 use crate::{job_options::JobOptions, source::SourceEvent};
 
-/// The newest version of edge definitions, written from format 7 on. Version 1 rounds the numbers that it copies, keeps
-/// `ARRAY_HEADERS` on a new payload and has no job options.
-pub const LANGUAGE: u32 = 2;
+/// The newest version of edge definitions, written from format 20 on. Version 2, from format 7, ignores job ids when it
+/// chooses a partition. Version 1 also rounds the numbers that it copies, keeps `ARRAY_HEADERS` on a new payload and has
+/// no job options.
+pub const LANGUAGE: u32 = 3;
 /// Headers that describe the payload, and become wrong when it is replaced.
 const ARRAY_HEADERS: [&str; 2] = ["arqonbus-dtype", "arqonbus-shape"];
 /// Events without a key move to the next partition after this many source offsets.
@@ -182,12 +183,20 @@ impl Rule {
                 self.check_for_compaction(&record, event)?;
                 target.partitioner().partition_of(&record.key, target.partition_count)
             }
-            None => partition_for(&record.key, event.offset, self.definition.target.as_ref()),
+            None => partition_for(self.partition_key(&record), event.offset, self.definition.target.as_ref()),
         };
         // A source with the same setting may have accepted the event because it was compressed.
         let limit = RecordLimit::stored(self.definition.target.as_ref().map_or(0, |target| target.message_size_max));
         record.parts().check_within(limit).map_err(|cause| format!("the event that it makes is refused: {cause}"))?;
         Ok(Some((partition, record)))
+    }
+
+    /// The key, or else the job id, because only one partition can recognise a duplicate.
+    fn partition_key<'a>(&self, record: &'a Record) -> &'a [u8] {
+        match record.headers.iter().find(|(name, _)| name == JOB_ID_HEADER) {
+            Some((_, id)) if record.key.is_empty() && self.definition.language >= 3 => id.as_bytes(),
+            _ => &record.key,
+        }
     }
 
     /// Checks an output for a compacted target.

@@ -70,7 +70,13 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     }
     let refire = Refire { is_allowed: args.refire || is_dry_run, progress: &warn };
     let edges: Vec<_> = plan.steps.iter().flat_map(Step::edge_changes).collect();
-    refire.check_changes(&mut *args.connect.control().await?, &edges).await?;
+    let mut control = args.connect.control().await?;
+    refire.check_changes(&mut control, &edges).await?;
+    let mut risks = Vec::new();
+    for step in &plan.steps {
+        risks.extend(step.edge_risks(&mut control).await?);
+    }
+    super::circuit::confirm_risks(&risks, args.safeguard.yes || is_dry_run)?;
     if !is_dry_run {
         let question = question(&plan);
         match &question {

@@ -11,6 +11,7 @@ mod resume;
 mod rollback;
 
 use self::apply::ApplyArgs;
+pub(super) use self::apply::confirm_risks;
 use self::delete::DeleteArgs;
 use self::describe::DescribeArgs;
 use self::graph::GraphArgs;

@@ -245,7 +245,7 @@ fn events(cluster: &Cluster, topic: &str, count: usize) -> Vec<Value> {
 }
 
 #[test]
-fn an_edge_keeps_or_sets_job_options_and_apply_warns_when_it_drops_them() {
+fn an_edge_keeps_or_sets_job_options() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     for topic in ["a.jobs", "kept.jobs", "set.jobs", "plain"] {
@@ -255,17 +255,14 @@ fn an_edge_keeps_or_sets_job_options_and_apply_warns_when_it_drops_them() {
     let warnings = |edge: &str| {
         documents(apply().args(["--dry-run", "--json"]), &edges(&[edge])).remove(0)["warnings"].to_string()
     };
-    assert!(warnings("name: e, from: a.jobs, to: set.jobs").contains("order, priority, delay, ttl, job_id"));
-    assert!(
-        warnings("name: e, from: a.jobs, to: set.jobs, order: keep, ttl: 1h")
-            .contains(": priority, delay, job_id, needs, fairness_key;")
-    );
+    assert_eq!(warnings("name: e, from: a.jobs, to: set.jobs"), "[]");
     assert!(warnings("name: e, from: a.results, to: set.jobs").contains("results do not carry"));
     assert_eq!(warnings("name: e, from: a.jobs, to: set.jobs, job_options: drop"), "[]");
     assert_eq!(warnings("name: e, from: plain, to: set.jobs"), "[]");
     for (edge, part) in [
         ("name: e, from: a.jobs, to: set.jobs, priority: 12", "priority: 12 is not from -9 to 9"),
         ("name: e, from: a.jobs, to: set.jobs, delay: 5", "delay: 5 has no unit"),
+        ("name: e, from: a.jobs, to: set.jobs, delay: 2h, ttl: 1h", "expire before it is due"),
         ("name: e, from: a.jobs, to: plain, order: key", "not a jobs topic"),
         ("name: e, from: a.results, to: set.jobs, order: keep", "nothing to keep"),
     ] {
@@ -273,7 +270,7 @@ fn an_edge_keeps_or_sets_job_options_and_apply_warns_when_it_drops_them() {
         assert!(error.contains(part), "{error}");
     }
 
-    let kept = "name: kept, from: a.jobs, to: kept.jobs, job_options: keep";
+    let kept = "name: kept, from: a.jobs, to: kept.jobs";
     let set =
         "name: set, from: a.jobs, to: set.jobs, priority: data.rank, delay: 1h, job_id: data.id, job_options: drop";
     succeed(&mut apply(), &edges(&[kept, set]));
@@ -303,6 +300,67 @@ fn an_edge_keeps_or_sets_job_options_and_apply_warns_when_it_drops_them() {
     work("2");
     let ran = fs::read_to_string(ran).unwrap();
     assert!(["urgent", "open", "close"].map(|id| ran.find(id).unwrap()).is_sorted(), "{ran}");
+    cluster.stop();
+}
+
+#[test]
+fn edges_between_queues_drop_duplicates_but_not_each_others_jobs() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    for (topic, partitions) in [("a.jobs", "1"), ("one.jobs", "2"), ("both.jobs", "1")] {
+        succeed(&mut cluster.arqon(&["topic", "create", topic, "--partitions", partitions]), b"");
+    }
+    let manifest = edges(&[
+        "name: one, from: a.jobs, to: one.jobs, when: data == 17",
+        "name: x, from: a.jobs, to: both.jobs, when: data > 0",
+        "name: y, from: a.jobs, to: both.jobs, when: data > 0",
+    ]);
+    succeed(&mut cluster.arqon(&["circuit", "apply", "-f", "-"]), &manifest);
+    assert!(succeed(&mut cluster.arqon(&["circuit", "apply", "-f", "-"]), &manifest).contains("unchanged"));
+    assert!(succeed(&mut cluster.arqon(&["apply", "-f", "-"]), &manifest).contains("no changes"));
+
+    // Jobs without a key or id change partition after 16 offsets.
+    let order = || succeed(&mut cluster.arqon(&["publish", "a.jobs", "--job-id", "order"]), b"17\n");
+    order();
+    succeed(&mut cluster.arqon(&["publish", "a.jobs"]), "0\n".repeat(15).as_bytes());
+    order();
+    succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"1\n");
+    let is_done = |name: &str| edge(&cluster, "c", name)["lag"] == 0;
+    eventually("the edges catch up", Duration::from_secs(60), || ["one", "x", "y"].into_iter().all(is_done));
+    let ready = |topic| documents(&mut cluster.arqon(&["job", "list", topic, "--state", "ready", "--json"]), b"").len();
+    assert_eq!([ready("one.jobs"), ready("both.jobs")], [1, 4]);
+    cluster.stop();
+}
+
+#[test]
+fn a_renamed_edge_continues_and_a_backlog_is_dropped_only_if_confirmed() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    for topic in ["a", "b", "other"] {
+        succeed(&mut cluster.arqon(&["topic", "create", topic]), b"");
+    }
+    let apply = || cluster.arqon(&["circuit", "apply", "-f", "-"]);
+    let pause_and_publish = |lines: &[u8]| {
+        succeed(&mut cluster.arqon(&["circuit", "pause", "c"]), b"");
+        succeed(&mut cluster.arqon(&["publish", "a"]), lines);
+    };
+    succeed(&mut apply(), &edges(&["name: old, from: a, to: b"]));
+    pause_and_publish(b"1\n2\n");
+    assert!(succeed(&mut apply(), &edges(&["name: new, from: a, to: b"])).contains("~ new (renamed from old)"));
+    assert_eq!(edge(&cluster, "c", "new")["paused"], true);
+    succeed(&mut cluster.arqon(&["circuit", "resume", "c"]), b"");
+    assert_eq!(payloads(&cluster, "b", 2), [1, 2]);
+    eventually("the edge catches up", Duration::from_secs(60), || edge(&cluster, "c", "new")["lag"] == 0);
+
+    pause_and_publish(b"3\n4\n5\n");
+    let moved = edges(&["name: new, from: a, to: other"]);
+    for mut command in [apply(), cluster.arqon(&["apply", "-f", "-"])] {
+        let refused = run(&mut command, &moved);
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && error.contains("backlog: 3 of") && error.contains("--yes"), "{error}");
+    }
+    succeed(apply().arg("--yes"), &moved);
+    assert_eq!(edge(&cluster, "c", "new")["paused"], true);
     cluster.stop();
 }
 

@@ -27,13 +27,18 @@ class Circuits:
         self._admin = Admin(bus._connection, control)
 
     def apply(
-        self, manifest: Mapping[str, Any] | str | os.PathLike[str], *, dry_run: bool = False, refire: bool = False
+        self,
+        manifest: Mapping[str, Any] | str | os.PathLike[str],
+        *,
+        dry_run: bool = False,
+        refire: bool = False,
+        confirm: bool = False,
     ) -> builtins.list[dict[str, Any]]:
         """Creates or updates circuits, and returns the changes to each. If one is invalid, none is applied.
 
         `manifest` is a dict, YAML text or a path. A string is a path if it is one line that ends in `.yaml`, `.yml`
         or `.json`. `dry_run` only validates. `refire` lets edges send past events to an exclusive queue, although
-        their jobs may have fired.
+        their jobs may have fired. `confirm` accepts that an edge drops its backlog or repeats events.
         """
         file, text = None, ""
         if isinstance(manifest, Mapping):
@@ -49,7 +54,8 @@ class Circuits:
             plans = self.apply(manifest, dry_run=True)
             if all(plan["revision_before"] is not None and not plan["changes"] for plan in plans):
                 return plans
-        return list(self._admin.run("apply_circuits", file=file, text=text, dry_run=bool(dry_run), refire=bool(refire)))
+        flags = {"dry_run": bool(dry_run), "refire": bool(refire), "confirm": bool(confirm)}
+        return list(self._admin.run("apply_circuits", file=file, text=text, **flags))
 
     def list(self) -> builtins.list[dict[str, Any]]:
         """Returns each circuit's name (`circuit`), `revision`, `edges` and `paused` edges."""

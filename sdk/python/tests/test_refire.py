@@ -188,7 +188,9 @@ def test_renamed_edge_needs_refire(lab: Lab, tmp_path: Path) -> None:
     for command in ["circuit", "apply"], ["apply"]:
         with pytest.raises(BusError, match="--refire"):
             lab.arqon(*command, "-f", file)
-    lab.arqon("apply", "-f", file, "--refire")
+    with pytest.raises(BusError, match="sends all events .* again.*confirm=True"):
+        Circuits(lab.bus).apply(file, refire=True)
+    lab.arqon("apply", "-f", file, "--refire", "--yes")
     assert lab.work(1) == ["fire"]
     with pytest.raises(BusError, match="--refire"):
         lab.arqon("circuit", "rollback", lab.name, "--to", "1")

@@ -74,6 +74,11 @@ impl CircuitApi {
         for circuit in &earlier {
             authorize(session, &Need::Topic(Verb::Admin, &circuit.name))?;
         }
+        let is_other = |other: &&CircuitState| other.name != name && earlier.iter().all(|it| it.name != other.name);
+        let stored = published.state.circuits_of(&session.tenant).filter(is_other).map(|other| &current(other).edges);
+        let others: Vec<_> = stored.chain(earlier.iter().map(|circuit| &circuit.edges)).flatten().collect();
+        let class_of = |topic: &str| published.state.topic(&session.tenant, topic).map(|it| it.config.class.clone());
+        EdgeSpec::complete_job_options(&name, &mut edges, &others, class_of);
         for edge in earlier.iter().flat_map(|circuit| &circuit.edges).chain(&edges) {
             check_expressions(edge)?;
             published.state.check_edge_deletions(&session.tenant, edge)?;
@@ -358,7 +363,9 @@ pub(crate) fn restore_warnings(
 ) -> Vec<String> {
     let warning = |edge: &EdgeSpec| {
         let is_same = |old: &EdgeSpec| (&old.name, &old.from, &old.to) == (&edge.name, &edge.from, &edge.to);
-        let is_new = is_broker_edge(edge) && before.is_none_or(|known| !current(known).edges.iter().any(is_same));
+        let old = before.map_or(&[][..], |known| &current(known).edges);
+        let is_renamed = !edge.earliest && state.renamed_edge(edge, old, &command.edges).is_some();
+        let is_new = is_broker_edge(edge) && !old.iter().any(is_same) && !is_renamed;
         let topic = state.restored_topic_of(&command.tenant, edge).filter(|_| is_new)?;
         Some(format!(
             "edge {:?} starts paused, because {topic} was restored; run `arqon circuit resume {}`",
@@ -379,7 +386,7 @@ fn already_started_warnings(before: Option<&CircuitState>, edges: &[EdgeSpec]) -
     let line = |edge: &EdgeSpec| {
         format!(
             "edge {:?} has begun and continues from its current offset: `start: earliest` only applies to new \
-             edges; rename the edge to start over",
+             edges; also rename the edge to start over",
             edge.name
         )
     };

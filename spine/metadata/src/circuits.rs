@@ -1,8 +1,8 @@
 //! The circuits of all tenants: which topics derive from which. The source logs record the offsets that each edge
 //! applies to.
 //!
-//! An edge keeps its id while its name and topics are unchanged. If a new revision removes or reroutes an edge, the
-//! edge ends and its id is never reused.
+//! An edge keeps its id while its topics are unchanged, also under a new name unless it has `start: earliest`. If a new
+//! revision removes or reroutes an edge, the edge ends and its id is never reused.
 
 pub(super) mod removals;
 
@@ -260,7 +260,7 @@ impl MetadataState {
         let revision = known_revision + 1;
         let derived = edges.iter().filter(|edge| is_broker_edge(edge));
         let derived: Vec<_> =
-            derived.map(|edge| self.existing_or_new_edge(&tenant, known.as_ref(), edge, revision)).collect();
+            derived.map(|edge| self.existing_or_new_edge(&tenant, known.as_ref(), &edges, edge, revision)).collect();
         let circuit_id = known.as_ref().map_or(self.circuits.next_circuit, |known| known.circuit_id);
         self.circuits.next_circuit = self.circuits.next_circuit.max(circuit_id + 1);
         self.record_removal(known.as_ref(), &edges, &derived);
@@ -277,24 +277,28 @@ impl MetadataState {
         &mut self,
         tenant: &str,
         known: Option<&CircuitState>,
+        specs: &[EdgeSpec],
         spec: &EdgeSpec,
         revision: u64,
     ) -> CircuitEdge {
         let number = |name: &str| self.topic(tenant, name).map_or(0, |topic| topic.id);
         let from_topic = number(&spec.from);
         let to_topic = number(&spec.to);
-        let is_same =
-            |edge: &&CircuitEdge| edge.name == spec.name && (edge.from_topic, edge.to_topic) == (from_topic, to_topic);
-        if let Some((known, edge)) = known.and_then(|known| Some((known, known.edges.iter().find(is_same)?))) {
-            let is_unchanged = current(known).edges.iter().any(|before| before == spec);
-            let revision = if is_unchanged { edge.revision } else { revision };
-            return CircuitEdge { revision, ..edge.clone() };
+        let before = known.map_or(&[][..], |known| &current(known).edges);
+        let renamed = self.renamed_edge(spec, before, specs);
+        let old_name = &renamed.unwrap_or(spec).name;
+        let old = known.and_then(|known| known.edges.iter().find(|edge| edge.name == *old_name));
+        let starts_over = renamed.is_some() && spec.earliest;
+        if let Some(edge) = old.filter(|old| (old.from_topic, old.to_topic) == (from_topic, to_topic) && !starts_over) {
+            let revision = if before.contains(spec) { edge.revision } else { revision };
+            return CircuitEdge { revision, name: spec.name.clone(), ..edge.clone() };
         }
         let first_partition_count = self.topic(tenant, &spec.from).map_or(0, |topic| topic.partitions.len() as u32);
         let edge_id = self.circuits.next_edge;
         self.circuits.next_edge += 1;
         let name = spec.name.clone();
-        let paused = self.restored_topic_of(tenant, spec).is_some();
+        let stays_paused = self.format() >= Feature::EdgeRenames.format() && old.is_some_and(|old| old.paused);
+        let paused = stays_paused || self.restored_topic_of(tenant, spec).is_some();
         CircuitEdge {
             edge_id,
             name,
@@ -305,6 +309,11 @@ impl MetadataState {
             paused,
             ..Default::default()
         }
+    }
+
+    /// As [`EdgeSpec::renamed_from`], if the cluster's format knows renames.
+    pub fn renamed_edge<'a>(&self, edge: &EdgeSpec, before: &'a [EdgeSpec], after: &[EdgeSpec]) -> Option<&'a EdgeSpec> {
+        edge.renamed_from(before, after).filter(|_| self.format() >= Feature::EdgeRenames.format())
     }
 
     /// The restored topic, if any, because of which `edge` would be created paused.
@@ -569,6 +578,23 @@ mod tests {
         state.is_edge_open(4).unwrap_err();
         assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
         assert!(state.topic("acme", "x.failed").is_some());
+    }
+
+    #[test]
+    fn a_renamed_edge_keeps_its_id_and_pause_from_its_format_on() {
+        let format = Feature::EdgeRenames.format();
+        for (format, earliest, expected) in
+            [(format - 1, false, (2, false)), (format, false, (1, true)), (format, true, (2, true))]
+        {
+            let mut state = state(&["a", "b"]);
+            run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format })).unwrap();
+            apply(&mut state, "x", vec![edge("old", "a", "b")]).unwrap();
+            state.change_edges(("acme", "x", 1), "", |edge| edge.paused = true).unwrap();
+            apply(&mut state, "x", vec![EdgeSpec { earliest, ..edge("new", "a", "b") }]).unwrap();
+            let renamed = &state.circuit("acme", "x").unwrap().edges[0];
+            assert_eq!((&*renamed.name, renamed.revision), ("new", 2));
+            assert_eq!((renamed.edge_id, renamed.paused), expected);
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use arqon_admin::circuit::{Files, Refire, Source};
 
 use crate::connect::ConnectControl;
 use crate::progress::warn;
-use crate::{Failure, output};
+use crate::{Failure, confirm, output};
 
 /// Arguments of `arqon circuit apply`.
 #[derive(Clone, Debug, clap::Args)]
@@ -17,6 +17,9 @@ pub struct ApplyArgs {
     /// Validate and show the changes without applying them
     #[arg(long)]
     dry_run: bool,
+    /// Skip the confirmation prompt if an edge would drop its backlog or repeat events
+    #[arg(long)]
+    yes: bool,
     /// Let edges send past events to an exclusive queue, although their jobs may have fired
     #[arg(long)]
     refire: bool,
@@ -43,6 +46,11 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     }
     let refire = Refire { is_allowed: args.refire || args.dry_run, progress: &warn };
     refire.check_plans(&mut control, &plans).await?;
+    let mut risks = Vec::new();
+    for plan in &plans {
+        risks.extend(plan.risks(&mut control).await?);
+    }
+    confirm_risks(&risks, args.yes || args.dry_run)?;
     for plan in plans {
         if !args.json {
             plan.lines().into_iter().try_for_each(output::line)?;
@@ -57,4 +65,12 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
         }
     }
     if args.dry_run && !args.json { output::line("nothing was changed") } else { Ok(()) }
+}
+
+/// Shows which edges would skip or repeat events, and asks unless that `is_accepted`.
+pub(in crate::command) fn confirm_risks(risks: &[String], is_accepted: bool) -> Result<(), Failure> {
+    for risk in risks {
+        eprintln!("arqon: warning: {risk}");
+    }
+    if is_accepted || risks.is_empty() { Ok(()) } else { confirm::confirm("Change these edges?") }
 }

@@ -18,6 +18,9 @@ pub struct RollbackArgs {
     /// Show the changes without applying them
     #[arg(long)]
     dry_run: bool,
+    /// Skip the confirmation prompt if an edge would drop its backlog or repeat events
+    #[arg(long)]
+    yes: bool,
     /// Let edges send past events to an exclusive queue, although their jobs may have fired
     #[arg(long)]
     refire: bool,
@@ -38,6 +41,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
     let plan = Plan::dry_run(&mut control, request, &[]).await?;
     let refire = Refire { is_allowed: args.refire || args.dry_run, progress: &warn };
     refire.check_plans(&mut control, std::slice::from_ref(&plan)).await?;
+    super::confirm_risks(&plan.risks(&mut control).await?, args.yes || args.dry_run)?;
     if !args.json {
         plan.lines().into_iter().try_for_each(output::line)?;
     }

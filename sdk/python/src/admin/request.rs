@@ -25,6 +25,7 @@ pub enum Request {
         text: String,
         dry_run: bool,
         refire: bool,
+        confirm: bool,
     },
     ListCircuits {},
     DescribeCircuit {
@@ -188,7 +189,7 @@ impl Request {
         // Connects only when it is awaited, after the arguments are checked.
         let control = cluster.control();
         Ok(match self {
-            Self::ApplyCircuits { file, text, dry_run, refire } => {
+            Self::ApplyCircuits { file, text, dry_run, refire, confirm } => {
                 let mut files = circuit::Files::default();
                 let mut documents = Vec::new();
                 let inline = Source { name: "standard input".into(), text, lines_before: 0 };
@@ -196,6 +197,15 @@ impl Request {
                 let control = &mut control.await?;
                 let plans = files.plans(control).await?;
                 Refire { is_allowed: refire || dry_run, progress }.check_plans(control, &plans).await?;
+                for plan in &plans {
+                    for risk in plan.risks(control).await? {
+                        if !confirm && !dry_run {
+                            let advice = "pass confirm=True to accept that; nothing was changed";
+                            return Err(arqon_admin::Error::failed(format!("{risk}; {advice}")));
+                        }
+                        progress(arqon_admin::Progress::Warning(risk));
+                    }
+                }
                 for plan in plans {
                     documents.push(plan.document(if dry_run {
                         None

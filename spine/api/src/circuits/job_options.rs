@@ -1,7 +1,7 @@
-//! Checks the job options of an edge against its topics, and warns about those that it drops.
+//! Checks the job options of an edge against its topics, and warns that results have none.
 
 use arqon_edges::JobOptions;
-use arqon_proto::{TopicClass, wire::EdgeSpec};
+use arqon_proto::{TopicClass, quantity::parse_span, wire::EdgeSpec};
 use arqon_spine_core::error::{Error, invalid};
 use arqon_spine_metadata::{MetadataState, is_broker_edge};
 
@@ -13,6 +13,12 @@ pub(crate) fn check(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Res
         invalid(&format!("edges.{}.{field}", edge.name), format!("edge {:?}, {field}: {problem}", edge.name))
     };
     JobOptions::compile(options).map_err(|(field, problem)| reject(field, problem))?;
+    if let (Ok(delay), Ok(ttl)) = (parse_span(&options.delay), parse_span(&options.ttl))
+        && ttl <= delay
+    {
+        let problem = format!("every job would expire before it is due; make it longer than {}", options.delay);
+        return Err(reject("ttl", problem));
+    }
     let to = state.topic(tenant, &edge.to);
     if !is_broker_edge(edge) || to.is_some_and(|to| to.config.class != TopicClass::Jobs.name()) {
         let problem = format!("edge {:?} has job options, but its target {:?} is not a jobs topic", edge.name, edge.to);
@@ -29,9 +35,8 @@ pub(crate) fn check(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Res
 
 const SET: &str = "set them on the edge, as in `order: key` and `priority: high`";
 
-/// A warning if an edge between queues drops options without the manifest saying so.
+/// A warning if an edge from results to a queue leaves options unset without the manifest saying so.
 pub(crate) fn warning(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Option<String> {
-    let source_has_class = |class| topic_has_class(state, tenant, &edge.from, class);
     if !is_broker_edge(edge) || !topic_has_class(state, tenant, &edge.to, TopicClass::Jobs) {
         return None;
     }
@@ -43,14 +48,7 @@ pub(crate) fn warning(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> O
     }
     let name = &edge.name;
     let dropped = dropped.join(", ");
-    if source_has_class(TopicClass::Jobs) || source_has_class(TopicClass::Dead) {
-        return Some(format!(
-            "edge {name:?} drops these options of the jobs in {:?}: {dropped}; add `job_options: keep` to keep them, or \
-             `job_options: drop` to confirm",
-            edge.from
-        ));
-    }
-    source_has_class(TopicClass::Results).then(|| {
+    topic_has_class(state, tenant, &edge.from, TopicClass::Results).then(|| {
         format!(
             "edge {name:?}: results do not carry the options of their jobs, so the jobs in {:?} get no {dropped}; {SET}, or add \
              `job_options: drop` to confirm",

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use arqon_edges::LANGUAGE;
-use arqon_proto::{TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, wire};
 use arqon_spine_metadata::{MetadataState, Topic, current, failed_topic};
 use arqon_spine_partition::{EdgeSettings, Edges};
 use wire::CircuitState;
@@ -49,7 +49,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         }),
         failed: topic(&failed_topic(&circuit.name)).map(target),
         // Existing edges switch too, at the entry that the leader of their source writes after the upgrade.
-        language: LANGUAGE,
+        language: if state.format() >= Feature::EdgeJobIds.format() { LANGUAGE } else { 2 },
         when: spec.when.clone(),
         map: spec.map.clone(),
         key: spec.key.clone(),

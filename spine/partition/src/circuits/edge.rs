@@ -114,6 +114,7 @@ impl Edge {
             return false;
         }
         self.cursor = self.cursor.max(known.cursor());
+        self.stamp.edge.clone_from(&known.definition().edge);
         self.compile(known);
         true
     }

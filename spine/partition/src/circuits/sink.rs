@@ -125,7 +125,8 @@ impl EdgeSink {
             Inherited::Pending => Err(overloaded("the edge that this one continues is not closed yet; retry shortly")),
             Inherited::Forgotten => Err(invalid(
                 "edge",
-                "the target no longer knows which outputs it had before the restore; rename the edge to start over",
+                "the target no longer knows which outputs it had before the restore; rename the edge and set \
+                 `start: earliest` to start over",
             )),
         }
     }
