@@ -702,7 +702,7 @@ async fn startup_errors_are_one_line_and_name_the_cause() {
 /// A proxy reports outages while its worker is redeployed. One poison job crashes the worker every time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_survive_a_deploy_and_a_poison_job_is_dead_lettered() {
-    const OUTAGE_STATUSES: [u16; 8] = [503, 502, 504, 521, 429, 530, 502, 503];
+    const OUTAGE_STATUSES: [u16; 8] = [503, 502, 522, 521, 429, 530, 502, 503];
     const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let bus = Bus::start().await;
     bus.create_with("genesis.jobs", 1).await;

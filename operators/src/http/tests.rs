@@ -162,7 +162,7 @@ async fn postponed(operator: &HttpOperator, payload: &Value) -> Duration {
 #[tokio::test]
 async fn outage_statuses_pause_leasing_and_use_no_attempts() {
     let worker = Worker::start().await;
-    for status in [429, 502, 503, 504, 520, 521, 522, 523, 525, 530] {
+    for status in [429, 502, 503, 520, 521, 522, 523, 525, 530] {
         let operator = operator(&worker.url, "");
         operator.ready().await;
         let before = worker.calls.0.load(Ordering::SeqCst);
@@ -174,6 +174,16 @@ async fn outage_statuses_pause_leasing_and_use_no_attempts() {
         assert_eq!(worker.calls.0.load(Ordering::SeqCst), before + 1, "a job that was already leased is not sent");
         ready.await;
         operator.dispatch(&job(&json!({"width": 1})), 1, None).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_timeout_uses_an_attempt() {
+    let worker = Worker::start().await;
+    for status in [504, 524] {
+        let operator = operator(&worker.url, "");
+        let error = operator.dispatch(&job(&json!({"ask": "status", "status": status})), 1, None).await.unwrap_err();
+        assert!(!matches!(error, AttemptError::Postponed { .. }), "{status}: {error:?}");
     }
 }
 

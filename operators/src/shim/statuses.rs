@@ -58,9 +58,10 @@ pub(crate) fn outage(status: StatusCode, headers: &HeaderMap, final_statuses: &[
         // 495 and 496 are used by nginx for client certificates.
         401 | 403 | 407 | 495 | 496 | 511 => return Some(CallError::Rejected(reason)),
         429 | 503 => TransientFailure::Busy,
-        524 => TransientFailure::OutcomeUnknown,
+        // The proxy gave up waiting, so the worker may have run the job.
+        504 | 524 => TransientFailure::OutcomeUnknown,
         // Those from 520 on are Cloudflare's.
-        502 | 504 | 520..=530 => TransientFailure::Down,
+        502 | 520..=530 => TransientFailure::Down,
         _ => return None,
     };
     Some(CallError::Transient { failure, reason, retry_delay: retry_after(headers) })
