@@ -76,7 +76,6 @@ pub use jobs::artifact::{
     ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, ARTIFACT_SEAL_SCHEMA, ARTIFACTS_HEADER, ArtifactName,
     BadArtifactName, PAST_ARTIFACTS_HEADER, artifacts_topic_of, digest_text, named_artifacts,
 };
-pub use jobs::cron_steps::cron_step_warning;
 pub use jobs::job::{
     AFTER_HEADER, AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, BadJobHeader, DEAD_SCHEMA, DELAY_HEADER, DUE_HEADER,
     EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, JOB_OPTIONS, JobOption, JobOptionSpec,

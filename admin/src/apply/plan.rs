@@ -107,7 +107,7 @@ impl Plan {
         planner.circuits()?;
         // Schedules come after circuits, so that a new edge sees their first jobs.
         planner.delete_schedules(&deleted, prune)?;
-        planner.schedules()?;
+        planner.schedules(&deleted)?;
         planner.enforce_schemas(true)?;
         // Artifacts go last, because the cluster refuses to delete them while another topic references them.
         let (artifacts, others): (Vec<Id>, Vec<Id>) = deleted

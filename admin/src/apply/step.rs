@@ -166,8 +166,14 @@ macro_rules! actions {
                     Self::ConfigureQueue(wire::ConfigureQueue { topic, change }) => {
                         connect.client().await?.configure_queue(&topic, change.unwrap_or_default()).await?;
                     }
-                    Self::SetSchedule { name, topic, schedule, .. } => {
-                        schedule.set(&connect.client().await?, &name, &topic).await?;
+                    Self::SetSchedule { name, topic, from, mut schedule } => {
+                        let client = connect.client().await?;
+                        if from != topic {
+                            let was_paused = client.schedule(&name).await?.schedule.map(|old| old.paused);
+                            schedule.paused = schedule.paused.or(was_paused);
+                            client.delete_schedule(&name).await?;
+                        }
+                        schedule.set(&client, &name, &topic).await?;
                     }
                     Self::DeleteSchedule { name, .. } => connect.client().await?.delete_schedule(&name).await?,
                     $(Self::$variant(request) => {

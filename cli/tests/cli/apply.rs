@@ -382,14 +382,26 @@ fn an_export_has_queue_settings_and_schedules() {
 }
 
 #[test]
-fn a_cron_step_beyond_its_field_is_accepted_with_a_warning() {
+fn a_cron_step_beyond_its_field_is_refused() {
     let site = Site::start();
     site.declare(&[("Topic", "a.jobs", "{schedules: [{name: s, cron: '*/90 * * * *'}]}")]);
-    let warning = "longer than its field";
-    assert!(succeed(&mut site.arqon("apply -f bus"), b"").contains(warning));
-    assert!(!succeed(&mut site.arqon("apply -f bus"), b"").contains("applied"));
-    let set = crate::running::run(site.arqon("schedule set other --topic a.jobs --cron").arg("*/90 * * * *"), b"");
-    assert!(set.status.success() && String::from_utf8_lossy(&set.stderr).contains(warning), "{set:?}");
+    let problem = "longer than its field";
+    assert!(fail(&mut site.arqon("apply -f bus"), b"", 1).contains(problem));
+    succeed(&mut site.arqon("topic create a.jobs"), b"");
+    assert!(fail(site.arqon("schedule set s --topic a.jobs --cron").arg("*/90 * * * *"), b"", 1).contains(problem));
+}
+
+#[test]
+fn a_schedule_does_not_replace_that_of_another_queue() {
+    let site = Site::start();
+    for line in ["topic create a.jobs", "topic create b.jobs", "schedule set s --topic a.jobs --cron @yearly"] {
+        succeed(&mut site.arqon(line), b"");
+    }
+    site.declare(&[("Topic", "b.jobs", "{schedules: [{name: s, cron: '@yearly'}]}")]);
+    for line in ["schedule set s --topic b.jobs --cron @yearly", "apply -f bus"] {
+        let error = fail(&mut site.arqon(line), b"", 1);
+        assert!(error.contains("belongs to a.jobs") && error.contains("schedule delete s"), "{error}");
+    }
 }
 
 #[test]

@@ -18,12 +18,3 @@ pub fn shorten_cron_steps(expression: &str) -> Option<String> {
     }
     is_changed.then(|| fields.join(" "))
 }
-
-/// A warning if a step is longer than its field: `*/90` for minutes matches every hour, not every 90 minutes.
-#[must_use]
-pub fn cron_step_warning(expression: &str) -> Option<String> {
-    let same = shorten_cron_steps(expression)?;
-    Some(format!(
-        "cron {expression:?} has a step that is longer than its field, and means {same:?}; list the times instead"
-    ))
-}

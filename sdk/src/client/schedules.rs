@@ -41,14 +41,14 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] or `VALIDATION_ERROR` naming the field, `AUTHORIZATION_DENIED`, or a timeout.
+    /// [`Error::Invalid`] or `VALIDATION_ERROR` naming the field, `ALREADY_EXISTS` if another queue has a schedule
+    /// of that name, `AUTHORIZATION_DENIED`, or a timeout.
     pub async fn set_schedule(&self, name: &str, schedule: Schedule) -> Result<ScheduleStatus, Error> {
         let Schedule { topic, cron, zone, overlap, catch_up, job } = schedule;
         if !job.key.is_empty() {
             return Err(Error::invalid("key", "cannot be set for the jobs of a schedule"));
         }
         describe_queue(self.router(), &topic).await?;
-        let warning = arqon_proto::cron_step_warning(&cron);
         let schedule = wire::Schedule {
             topic,
             cron,
@@ -60,11 +60,7 @@ impl Client {
             headers: job.headers.into_iter().map(|(name, value)| wire::JobHeader { name, value }).collect(),
             ..Default::default()
         };
-        let status = only(self.change_schedule(name, Change::Set(schedule)).await?)?;
-        if let Some(warning) = warning {
-            tracing::warn!("schedule {name}: {warning}");
-        }
-        Ok(status)
+        only(self.change_schedule(name, Change::Set(schedule)).await?)
     }
 
     /// Lists the schedules of the topics on which the token has a permission, by name and without payloads and headers.

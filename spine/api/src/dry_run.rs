@@ -66,9 +66,8 @@ impl DryRun {
                 }
             }
             Command::Schedule(wire::ScheduleCommand { tenant, time_ms, change: Some(Change::Set(set)), .. }) => {
-                check_schedule(set, *time_ms)?;
+                check_schedule(set, self.0.schedule(tenant, &set.name), *time_ms)?;
                 schemas::check_schedule(self.0.topic(tenant, &set.topic).and_then(|it| it.schemas.as_deref()), set)?;
-                warnings.extend(arqon_proto::cron_step_warning(&set.cron));
             }
             _ => {}
         }

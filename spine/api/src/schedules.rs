@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use arqon_proto::{
     ARTIFACTS_HEADER, JobOptionSpec, LARGE_PAYLOAD_HEADER, Need, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, Session, Verb,
     check_tenant, job_stamp_of,
+    quantity::shorten_cron_steps,
     wire::{self, change_schedule::Change, metadata_command::Command, schedule_command},
 };
 use arqon_spine_cluster::{
@@ -13,7 +14,7 @@ use arqon_spine_cluster::{
 };
 use arqon_spine_core::{
     cron::Cron,
-    error::{Error, invalid, not_found},
+    error::{Error, ErrorKind, error, invalid, not_found},
 };
 use arqon_spine_metadata::Topic;
 use arqon_spine_partition::job_of;
@@ -36,7 +37,7 @@ pub struct ScheduleApi {
 
 impl ScheduleApi {
     /// # Errors
-    /// AUTHORIZATION_DENIED; TARGET_NOT_FOUND; VALIDATION_ERROR naming the field.
+    /// AUTHORIZATION_DENIED; TARGET_NOT_FOUND; ALREADY_EXISTS; VALIDATION_ERROR naming the field.
     pub async fn change(&self, session: &Session, request: wire::ChangeSchedule) -> Result<wire::ScheduleList, Error> {
         authorize(session, &request)?;
         let wire::ChangeSchedule { name, change } = request;
@@ -45,13 +46,21 @@ impl ScheduleApi {
         let metadata = &self.router.metadata;
         let time_ms = self.health.clock.now_ms();
         metadata.refresh().await;
-        let topic = metadata.published().state.schedule(&session.tenant, &name).map(|known| known.topic.clone());
+        let known = metadata.published().state.schedule(&session.tenant, &name).cloned();
+        let topic = known.as_ref().map(|known| known.topic.clone());
         topic.iter().try_for_each(|topic| authorize(session, &Need::Topic(Verb::Admin, topic)))?;
         let change = match change.ok_or_else(|| invalid("change", "set, pause or delete the schedule"))? {
             Change::Set(schedule) => {
                 authorize(session, &Need::Topic(Verb::Publish, &schedule.topic))?;
                 let schedule = wire::Schedule { name: name.clone(), ..schedule };
-                check(&schedule, time_ms)?;
+                if let Some(other) = topic.as_ref().filter(|topic| **topic != schedule.topic) {
+                    let message = format!(
+                        "schedule {name:?} belongs to {other}; choose another name, or first run \
+                         `arqon schedule delete {name}`"
+                    );
+                    return Err(error(ErrorKind::AlreadyExists, message).about("name"));
+                }
+                check(&schedule, known.as_ref(), time_ms)?;
                 if let Some(queue) = metadata.published().state.topic(&session.tenant, &schedule.topic) {
                     super::schemas::check_schedule(queue.schemas.as_deref(), &schedule)?;
                 }
@@ -123,9 +132,17 @@ impl ScheduleApi {
 }
 
 /// Checks what the metadata cannot, because it depends on this version's time zones and job options.
-pub(crate) fn check(schedule: &wire::Schedule, now_ms: u64) -> Result<(), Error> {
+pub(crate) fn check(schedule: &wire::Schedule, known: Option<&wire::Schedule>, now_ms: u64) -> Result<(), Error> {
     if Cron::parse(&schedule.cron, &schedule.zone)?.after(now_ms).next().is_none() {
         return Err(invalid("cron", format_args!("cron {:?} never matches", schedule.cron)));
+    }
+    // Workers set their schedules at every start, so one that is stored with such a step stays valid.
+    let is_stored = known.is_some_and(|known| (&known.cron, &known.topic) == (&schedule.cron, &schedule.topic));
+    if let Some(same) = shorten_cron_steps(&schedule.cron).filter(|_| !is_stored) {
+        let cron = &schedule.cron;
+        let problem =
+            format!("cron {cron:?} has a step that is longer than its field, and means {same:?}; list the times instead");
+        return Err(invalid("cron", problem));
     }
     wire::ScheduleOverlap::try_from(schedule.overlap).map_err(|_| invalid("overlap", "unknown overlap policy"))?;
     wire::ScheduleCatchUp::try_from(schedule.catch_up).map_err(|_| invalid("catch_up", "unknown catch-up policy"))?;
@@ -140,4 +157,16 @@ pub(crate) fn check(schedule: &wire::Schedule, now_ms: u64) -> Result<(), Error>
     }
     job_stamp_of(&[], headers, now_ms).map_err(|cause| invalid(cause.header, &cause))?;
     job_of(schedule, now_ms).check().map_err(|cause| invalid("payload", cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_beyond_its_field_is_refused_unless_it_is_stored() {
+        let schedule = wire::Schedule { name: "s".into(), cron: "*/90 * * * *".into(), ..Default::default() };
+        assert!(check(&schedule, None, 0).unwrap_err().message.contains("*/60 * * * *"));
+        check(&schedule, Some(&schedule), 0).unwrap();
+    }
 }

@@ -188,12 +188,12 @@ mod tests {
 
     #[test]
     fn a_step_beyond_its_field_matches_only_the_start_of_its_range() {
-        use arqon_proto::cron_step_warning;
+        use arqon_proto::quantity::shorten_cron_steps;
 
         let times = |expression| Cron::parse(expression, "").unwrap().after(0).take(3).collect::<Vec<_>>();
         assert_eq!(times("*/90 * * * *"), times("0 * * * *"));
-        assert!(cron_step_warning("*/90 * * * *").unwrap().contains("*/60 * * * *"));
-        assert!(cron_step_warning("0 0 5,*/36 * * *").is_some());
-        assert_eq!(cron_step_warning("*/60 */24 * * *"), None);
+        assert_eq!(shorten_cron_steps("*/90 * * * *").unwrap(), "*/60 * * * *");
+        assert!(shorten_cron_steps("0 0 5,*/36 * * *").is_some());
+        assert_eq!(shorten_cron_steps("*/60 */24 * * *"), None);
     }
 }

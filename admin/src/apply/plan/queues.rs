@@ -50,7 +50,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    pub(super) fn schedules(&mut self) -> Result<(), Error> {
+    pub(super) fn schedules(&mut self, deleted: &[Id]) -> Result<(), Error> {
         let fields = |topic: &str, it: &Schedule| [vec![("topic".into(), topic.into())], schedule::fields(it)].concat();
         for (topic, settings) in &self.files.objects.topics {
             for (name, schedule) in settings.schedules.clone().unwrap_or_default() {
@@ -65,6 +65,14 @@ impl Planner<'_> {
                 let cron = arqon_proto::quantity::shorten_cron_steps(&schedule.cron).unwrap_or(schedule.cron.clone());
                 let after = fields(topic, &Schedule { cron, paused, ..schedule.clone() });
                 let from = current.map_or(topic, |current| &current.topic).clone();
+                // A schedule moves only between queues that these files manage.
+                if !self.files.objects.topics.contains_key(&from) && !deleted.contains(&Id::new(Kind::Topic, &from)) {
+                    let problem = format!(
+                        "it belongs to {from}, which is not in the files; choose another name, or first run \
+                         `arqon schedule delete {name}`"
+                    );
+                    return Err(self.files.failure(&id, "", problem));
+                }
                 let action = Action::SetSchedule { name, topic: topic.clone(), from, schedule };
                 self.push_if_changed(Step::new(id, action, before, after))?;
             }
