@@ -121,7 +121,7 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
         return Err(Failure::usage(format!("{flag} applies only to jobs, and {} is not a jobs topic", args.topic)));
     }
     if args.job_options.expires_before_due() {
-        eprintln!("arqon: --ttl counts from when a job is written, so these jobs will expire before they are due");
+        return Err(Failure::usage("--ttl counts from when a job is written, so it must be longer than the delay"));
     }
     let stopped = || Failure::failed("stopped by a signal");
     for artifact in &args.artifacts {

@@ -110,7 +110,7 @@ async fn a_retry_by_an_older_client_counts() {
 #[test]
 fn a_job_that_no_worker_can_take_expires_and_does_not_block_its_schedule() {
     let (cluster, _folder) = queues();
-    for options in ["--needs gpu", "--priority 1", "--delay 1s"] {
+    for options in ["--needs gpu", "--priority 1", "--delay 900ms"] {
         text(&cluster, &format!("publish a.jobs --ttl 1s {options}"), "job\n");
     }
     let schedule = |more: &[&str]| {

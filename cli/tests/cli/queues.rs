@@ -52,10 +52,10 @@ fn jobs_that_would_expire_before_they_are_due_get_a_warning() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
-    for (ttl, warns) in [("10m", true), ("70m", false)] {
+    for (ttl, is_refused) in [("10m", true), ("70m", false)] {
         let published = run(&mut cluster.arqon(&["publish", "demo.jobs", "--delay", "1h", "--ttl", ttl]), b"job\n");
-        assert!(published.status.success());
-        assert_eq!(String::from_utf8_lossy(&published.stderr).contains("--ttl counts from"), warns);
+        assert_eq!(published.status.success(), !is_refused);
+        assert_eq!(String::from_utf8_lossy(&published.stderr).contains("--ttl counts from"), is_refused);
     }
     cluster.stop();
 }

@@ -39,6 +39,13 @@ export const JOB_HEADERS: Record<keyof JobOptions, string> = {
 export function jobHeaders(options: JobOptions): Record<string, string> {
   const { inOrder, needs = [] } = options;
   if ([needs].flat().includes("")) throw invalid("needs", "has an empty label");
+  const now = Date.now();
+  const due = Math.max(now + (options.delayMs ?? 0), options.dueMs ?? 0);
+  const expiry = Math.min(now + (options.timeToLiveMs ?? Infinity), options.expiresMs ?? Infinity);
+  if (due > now && expiry <= due) {
+    const field = expiry === options.expiresMs ? "expiresMs" : "timeToLiveMs";
+    throw invalid(field, "ends before the job is due, so it would never run; it must exceed the delay");
+  }
   const values = { ...options, inOrder: inOrder ? "key" : undefined, needs: String(needs) || undefined };
   const headers: Record<string, string> = {};
   for (const [name, header] of Object.entries(JOB_HEADERS)) {

@@ -12,4 +12,5 @@ test("a submitter can set every direct job option", () => {
 test("options that are off set no header, and an empty label is refused", () => {
   assert.deepEqual(jobHeaders({ inOrder: false, needs: [], priority: 0 }), { "arqonbus-priority": "0" });
   assert.throws(() => jobHeaders({ needs: [""] }), { field: "needs" });
+  assert.throws(() => jobHeaders({ delayMs: 60_000, timeToLiveMs: 5_000 }), { field: "timeToLiveMs" });
 });

@@ -168,11 +168,6 @@ def _plain(
             raise Invalid(f"{name} must be a datetime, not {type(time).__name__}", "INVALID", field=name)
     if ttl is not None:
         others["time_to_live"] = seconds(ttl)
-    if (delay is not None or at) and (ttl is not None or expires):
-        now = datetime.now().astimezone().timestamp()
-        due = at.timestamp() if at else now + others["delay"]
-        if (expires.timestamp() if expires else now + others["time_to_live"]) <= due:
-            _warn_of_early_expiry("expires" if expires else "ttl", "at" if at else "delay")
     if isinstance(needs, str):
         raise Invalid(f"needs must be a list, such as [{needs!r}]", "INVALID", field="needs")
     if hardware_profile is not None:
@@ -180,15 +175,6 @@ def _plain(
     elif needs:
         others["needs"] = list(needs)
     return others
-
-
-@cache
-def _warn_of_early_expiry(expiry: str, start: str) -> None:
-    """Warns once, since a map may have millions of such jobs."""
-    reason = "ttl counts from when a job is written" if expiry == "ttl" else "expires is too early"
-    logging.getLogger("arqonbus").warning(
-        "%s, so these jobs will expire before they are due; set %s later than %s", reason, expiry, start
-    )
 
 
 def encoded(payload: Payload) -> bytes:

@@ -9,6 +9,7 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import timedelta
+from difflib import get_close_matches
 from functools import cached_property
 from inspect import iscoroutinefunction
 from numbers import Real
@@ -214,10 +215,12 @@ class Operator:
     def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: Mapping[str, Any]) -> None:
         """Sets the handler for the schemas in `options`. A running operator can only swap existing handlers."""
         check_subscription(options)
-        # Not an error, because released versions accept any option.
         for name in sorted(options.keys() - SubscribeOptions.__optional_keys__ - {"batch_size", "linger"}):
-            advice = "; use register_operator(resource_limits={'max_parallel_jobs': N})" * (name == "parallelism")
-            logger.warning("subscribe: unknown option %s is ignored%s", name, advice)
+            close = get_close_matches(name, SubscribeOptions.__optional_keys__, n=1)
+            advice = f"did you mean {close[0]}?" if close else "remove it"
+            if name == "parallelism":
+                advice = "use register_operator(resource_limits={'max_parallel_jobs': N})"
+            raise Invalid(f"{name} is not an option of subscribe; {advice}", "INVALID", field=name)
         self.results_topics.add(topic.removesuffix(".jobs") + ".results")
         self.subscriptions.setdefault(topic, TopicHandlers(topic)).add(Subscribed(handler, options))
         if not self._update_run(topic):

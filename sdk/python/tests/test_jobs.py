@@ -60,7 +60,7 @@ def test_job_options_are_applied(bus: BusClient, jobs: str) -> None:
     again = bus.submit(jobs, b"named", job_id="job-1")
     assert again.receipt is not None
     assert (again.receipt.offset, again.receipt.duplicate) == (first.receipt.offset, True)
-    late = bus.submit(jobs, b"late", ttl=timedelta(milliseconds=1), delay=0.1)
+    late = bus.submit(jobs, b"late", ttl=timedelta(milliseconds=1), needs=["absent"])
     with bus.worker(jobs, parallelism=1) as worker:
         done = []
         for job in worker:
@@ -280,15 +280,10 @@ def test_replayed_job_names_its_replay(bus: BusClient, local_bus: LocalBus, jobs
     assert handle.result().payload == b"by version 1"
 
 
-def test_jobs_that_expire_before_they_are_due_get_one_warning(start: Callable[..., "subprocess.Popen[str]"]) -> None:
-    program = """
-from datetime import datetime, timedelta
-from arqonbus import new_event
-soon = datetime.now() + timedelta(hours=1)
-new_event(at=soon, ttl=86_400)
-new_event(delay=60, ttl=60)
-new_event(delay=60, ttl=5)
-new_event(delay=86_400, expires=soon)
-"""
-    advice = [line.rpartition("; ")[2] for line in start(program).communicate(timeout=60)[1].splitlines()]
-    assert advice == ["set ttl later than delay", "set expires later than delay"]
+def test_a_job_that_would_expire_before_it_is_due_is_refused(bus: BusClient, jobs: str) -> None:
+    soon = datetime.now(UTC) + timedelta(hours=1)
+    bus.submit(jobs, b"", at=soon, ttl=86_400)
+    with pytest.raises(Invalid, match="ttl ends before the job is due"):
+        bus.submit(jobs, b"", delay=60, ttl=60)
+    with pytest.raises(Invalid, match="ttl ends before the job is due"):
+        bus.submit(jobs, b"", delay=86_400, expires=soon)

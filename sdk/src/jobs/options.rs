@@ -116,6 +116,11 @@ impl NewEvent {
         let headers = self.headers.iter().map(|(name, value)| (&**name, &**value));
         let now_ms = u64::try_from(since_unix_epoch(SystemTime::now()).as_millis()).unwrap_or(u64::MAX);
         match job_stamp_of(&self.key, headers, now_ms) {
+            // The due time of a join is only its timeout.
+            Ok(Some(job)) if !job.join && (1..=job.due_ms).contains(&job.expires_ms) => Err(Error::invalid(
+                "ttl",
+                "ends before the job is due, so it would never run; it counts from submission and must exceed the delay",
+            )),
             Ok(_) => Ok(()),
             Err(bad) => Err(Error::invalid(bad.header, bad.problem)),
         }
@@ -167,7 +172,7 @@ mod tests {
         ];
         assert_eq!(headers, expected);
         assert!(job.has_job_options() && !NewEvent::new("x").header("arqonbus-dead-reason", "y").has_job_options());
-        job.check_job_options().unwrap();
+        job.expires(SystemTime::now() + Duration::from_secs(60)).check_job_options().unwrap();
     }
 
     #[test]
@@ -177,6 +182,7 @@ mod tests {
             (job().delay(Duration::MAX), "arqonbus-delay-ms is "),
             (job().delay(Duration::from_secs(400 * 86_400)), "arqonbus-delay-ms is more than a year ahead"),
             (job().due(SystemTime::now() + Duration::from_secs(400 * 86_400)), "arqonbus-due-ms is more than a year"),
+            (job().delay(Duration::from_secs(60)).time_to_live(Duration::from_secs(60)), "ttl ends before the job is"),
             (job().priority(10), "arqonbus-priority is \"10\"; expected a number from -9 to 9"),
             (job().job_id(""), "arqonbus-job-id has 0 bytes"),
             (job().needs(["gpu", ""]), "arqonbus-needs has the label \"\""),

@@ -361,12 +361,11 @@ def test_a_handler_that_is_not_safe_sees_only_replays_that_allow_effects(
     assert seen == [True]
 
 
-def test_an_unknown_option_is_reported(local_bus: LocalBus, jobs: str, caplog: pytest.LogCaptureFixture) -> None:
-    with local_bus.connect() as bus:
-        bus.subscribe(jobs, lambda _, job: {}, lease=5, job_timout=1, parallelism=8)  # type: ignore[call-overload]
-    misspelled, misplaced = caplog.messages
-    assert misspelled == "subscribe: unknown option job_timout is ignored"
-    assert "max_parallel_jobs" in misplaced
+@pytest.mark.parametrize(("name", "advice"), [("replay_save", "replay_safe"), ("parallelism", "max_parallel_jobs")])
+def test_an_unknown_option_is_refused(local_bus: LocalBus, jobs: str, name: str, advice: str) -> None:
+    options: dict[str, Any] = {name: True}
+    with local_bus.connect() as bus, pytest.raises(Invalid, match=f"{name} is not an option.*{advice}"):
+        bus.subscribe(jobs, lambda _, job: {}, **options)
 
 
 def test_the_log_names_the_line_that_raised(

@@ -55,6 +55,10 @@ fn options(shared: &Shared, random: &mut StdRng) -> JobOptions {
             12..20 => random.random_range(FAR_MS),
             _ => 0,
         };
+        // The SDK refuses a job that expires before it is due.
+        if options.ttl_ms > 0 && options.ttl_ms < options.delay_ms + TTL_MS.start {
+            options.ttl_ms += options.delay_ms;
+        }
     }
     if shared.setup.kind == Kind::Composed || shared.setup.mix.is_some() {
         compose(shared, &mut options, random);
