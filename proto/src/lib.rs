@@ -90,7 +90,7 @@ pub use jobs::labels::{
 #[cfg(feature = "server")]
 pub use jobs::lease::{LEASE_KEY_SIZE, LeaseKey, LeaseRejected, LeasedJob};
 pub use jobs::operator;
-pub use jobs::outcome::{OUTCOME_HEADER, Outcome, failure_payload, payload_error};
+pub use jobs::outcome::{OUTCOME_HEADER, Outcome, failure_payload, is_error_data, payload_error};
 pub use jobs::stop::{ALL_RIGS, check_stop_name};
 #[cfg(feature = "server")]
 pub use jobs::watches::{Watch, WatchTicket, Watches};

@@ -160,7 +160,7 @@ pub struct WorkArgs {
     /// Without it, such jobs fail
     #[arg(long, requires = "replays")]
     replay_safe: bool,
-    /// Treat exit code 0 as success even if the output is a JSON object with an `error` field
+    /// Treat exit code 0 as success even if the output reports an error, as in {"error": "TEXT"}
     #[arg(long)]
     trust_exit_code: bool,
     #[command(flatten)]

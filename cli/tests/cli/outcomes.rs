@@ -49,6 +49,19 @@ fn every_command_reports_the_same_outcome() {
 }
 
 #[test]
+fn a_command_that_exits_with_0_may_print_measured_errors() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    text(&cluster, "topic create demo.jobs", "");
+    let errors = [r#"{"mean": 0.03}"#, "[0.1, NaN]", r#"{"message": "no"}"#, "true"];
+    text(&cluster, "publish demo.jobs", &errors.map(|error| format!("{{\"error\": {error}}}\n")).concat());
+    text(&cluster, "work demo.jobs --group g --limit 4 --exec cat", "");
+    let shown = [0, 1, 2, 3].map(|offset| one(&cluster, &format!("job show demo.jobs/0/{offset}")));
+    assert_eq!(outcomes(&shown), ["succeeded", "succeeded", "failed", "failed"]);
+    cluster.stop();
+}
+
+#[test]
 fn a_dead_lettered_job_points_to_its_retry() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use arqon_operators::tasks::{Stop, complete_through_outages, stopped};
 use arqon_operators::{failed_result, is_repeatable};
 use arqon_proto::{
-    ARTIFACTS_HEADER, artifacts_topic_of, code_name,
+    ARTIFACTS_HEADER, artifacts_topic_of, code_name, is_error_data,
     wire::{self, ErrorCode},
 };
 use arqon_sdk::{Cost, Error, EventType, Interruption, Job, NewEvent, Pulse, Refusal};
@@ -212,7 +212,7 @@ async fn complete(job: &Job, settings: &JobSettings, result: NewEvent) -> Result
     if settings.results_topic.is_empty() {
         return job.ack().await.map(|()| Ok(Settled::WithoutResult));
     }
-    let is_trusted = settings.args.trust_exit_code && result.stated_outcome().is_none();
+    let is_trusted = (settings.args.trust_exit_code || is_error_data(&result.payload)) && result.stated_outcome().is_none();
     let result = if is_trusted { result.outcome(arqon_sdk::Outcome::Succeeded) } else { result };
     let stated = result.stated_outcome().map(wire::Outcome::from).unwrap_or_default();
     let outcome = arqon_sdk::Outcome::of(stated, &settings.args.result_schema, &result.payload);
