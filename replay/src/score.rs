@@ -3,6 +3,7 @@
 mod cells;
 mod expected;
 mod expression;
+mod quotes;
 mod retype;
 mod table;
 

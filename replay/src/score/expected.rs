@@ -8,6 +8,7 @@ use icu_normalizer::ComposingNormalizerBorrowed;
 use ring::digest::{SHA256, digest};
 use serde_json::{Map, Value};
 
+use super::quotes::check_quotes;
 use super::table::{DELIMITERS, Table, decode, line_of, records};
 use super::text_of;
 use crate::manifest::digest_text;
@@ -118,6 +119,7 @@ fn csv_rows(text: &str) -> Result<Rows, String> {
     });
     let (delimiter, start, id, header) =
         found.ok_or("no header has the column job_id or id and a column of values, and the first line is not JSON")?;
+    check_quotes(text, delimiter).map_err(|(line, problem)| format!("line {line}: {problem}"))?;
     let body = || records(text, delimiter).skip(start + 1).filter(|row| *row != header);
     let table = Table::new(&header, delimiter, body());
     let mut rows = Rows::new();
@@ -168,6 +170,7 @@ mod tests {
         for (file, problem) in [
             (&b"id,label\na,x\na,y"[..], "line 3: job \"a\" is listed twice"),
             (b"id,p\na,0,5", "line 2: the row has 3 cells"),
+            (b"id,label\na,\"x\nb,y", "line 2: a quote is not closed"),
             (b"id,p,p\na,1,2", "\"p\" twice"),
             (b"name,label\na,x", "no header"),
             (b"id,label\na,\xe9", "line 2 is not UTF-8 text"),

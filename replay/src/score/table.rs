@@ -8,6 +8,7 @@ use csv::{ReaderBuilder, StringRecord, Trim};
 use serde_json::{Map, Value};
 
 use super::cells::Column;
+use super::quotes::{check_quotes, has_quoting};
 
 pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 
@@ -31,10 +32,7 @@ fn rows(text: &str) -> Result<Vec<Row>, (u64, String)> {
     if let Some(name) = header.iter().find(|name| !name.is_empty() && !names.insert(*name)) {
         return Err((line_of(text, &header), format!("the header has the column {name:?} twice")));
     }
-    // An open quote takes in the rest of the file, and so would take in one more row.
-    if let Some(last) = records(&format!("{text}\nend"), delimiter).last().filter(|last| !last.iter().eq(["end"])) {
-        return Err((line_of(text, &last), "a quote is not closed".to_owned()));
-    }
+    check_quotes(text, delimiter)?;
     let body = || records(text, delimiter).skip(1).filter(|record| record.iter().any(|cell| !cell.is_empty()));
     let table = Table::new(&header, delimiter, body());
     let rows = body().map(|record| {
@@ -64,7 +62,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
 
 pub(super) fn records(text: &str, delimiter: u8) -> impl Iterator<Item = StringRecord> {
     let mut builder = ReaderBuilder::new();
-    builder.delimiter(delimiter).has_headers(false).flexible(true).trim(Trim::All);
+    builder.delimiter(delimiter).has_headers(false).flexible(true).trim(Trim::All).quoting(has_quoting(text, delimiter));
     // Valid UTF-8 in memory, with rows of any length, cannot fail.
     builder.from_reader(text.as_bytes()).into_records().flatten()
 }
@@ -156,6 +154,21 @@ mod tests {
     }
 
     #[test]
+    fn quotes_in_a_tab_separated_file_are_text_unless_they_enclose_cells() {
+        for (cells, values) in [
+            (["\" We open", "the \" plan"], ["\" We open", "the \" plan"]),
+            (["\"Yes,", "she said.\""], ["\"Yes,", "she said.\""]),
+            (["\"Yes\" she said", "b"], ["\"Yes\" she said", "b"]),
+            (["\"Yes\"", "a 5\" disk"], ["\"Yes\"", "a 5\" disk"]),
+            (["\"a 5\"\" disk\"", "\"b\""], ["a 5\" disk", "b"]),
+            (["\"two\nlines\"", "\"a\ttab\""], ["two\nlines", "a\ttab"]),
+        ] {
+            let rows = rows(&format!("a\tn\n{}", cells.map(|cell| format!("x\t{cell}\n")).concat())).unwrap();
+            assert_eq!(rows.iter().map(|(_, row)| row["n"].clone()).collect::<Value>(), json!(values));
+        }
+    }
+
+    #[test]
     fn decimal_commas_hold_for_all_columns() {
         let rows = rows("price;count\n1.200,75;14\n0,25;1.500").unwrap();
         assert_eq!(Value::from(rows[1].1.clone()), json!({ "price": 0.25, "count": 1500 }));
@@ -172,6 +185,7 @@ mod tests {
             ("a,b\n1,2\n\n3", 4, "1 cells"),
             ("a,b\n1,2,3", 2, "3 cells"),
             ("a,b\n1,\"x\n2,y\n", 2, "quote is not closed"),
+            ("a,b\n1,\"x\n2,a \" y\n", 2, "quote is not closed"),
             ("a;b\nx;950\ny;1.234", 3, "may be 1.234 or 1234"),
         ] {
             let found = rows(text).unwrap_err();
