@@ -27,6 +27,10 @@ pub struct ImportOptions {
     pub schema: String,
     /// The columns of expected values; by default `expected`.
     pub expected_columns: Vec<String>,
+    /// The column that has the whole expected result, instead of `expected`.
+    pub result_column: Option<String>,
+    /// The only columns of the payload, each as `COLUMN` or `COLUMN=ARGUMENT`; by default all that remain.
+    pub argument_columns: Vec<String>,
     /// The column of job ids; by default `id`, if there is one.
     pub id_column: Option<String>,
 }
@@ -128,7 +132,7 @@ impl ImportOptions {
             id: uuid::Builder::from_custom_bytes(u128::from(line).to_be_bytes()).into_uuid().into_bytes(),
             topic: self.source.as_str().into(),
             schema: self.schema.as_str().into(),
-            payload: input_of(row, is_json)?.into(),
+            payload: self.payload_of(row, is_json)?.into(),
             r#type: EventType::Job,
             headers: id.map(|id| (JOB_ID_HEADER.to_owned(), id)).into_iter().collect(),
             offset: line,
@@ -137,6 +141,21 @@ impl ImportOptions {
         let step = Step { parent: None, via: Via::Source, input, members: None, result: None, has_run: false };
         let recorded = Trace { steps: vec![step], unjudged: None };
         Ok(Case { job: Job { partition: 0, offset: line }, recorded, is_imported: true, expected: Some(expected) })
+    }
+
+    fn payload_of(&self, row: Row, is_json: bool) -> Result<String, String> {
+        if self.argument_columns.is_empty() {
+            return input_of(row, is_json);
+        }
+        let mut arguments = BTreeMap::new();
+        for text in &self.argument_columns {
+            let (column, argument) = text.rsplit_once('=').unwrap_or((text.as_str(), text.as_str()));
+            let missing = || format!("the row has no value for {column:?}; add it, or correct --argument-column");
+            if arguments.insert(argument, row.get(column).ok_or_else(missing)?).is_some() {
+                return Err(format!("--argument-column sets {argument:?} twice"));
+            }
+        }
+        serde_json::to_string(&arguments).map_err(problem_of)
     }
 
     fn take_id(&self, row: &mut Row) -> Result<Option<String>, String> {
@@ -154,14 +173,14 @@ impl ImportOptions {
         let mut required = |name: &str| -> Result<Value, String> {
             take(row, name)?.ok_or_else(|| {
                 format!(
-                    "the row has no value for {name:?}, only for {:?}; add one other than null, or name the column of \
-                     expected values with --expected-column",
+                    "the row has no value for {name:?}, only for {:?}; add one other than null, or name the column that \
+                     has the whole result with --result-column, or one field of it with --expected-column",
                     Vec::from_iter(row.keys())
                 )
             })
         };
         if self.expected_columns.is_empty() {
-            return required("expected")
+            return required(self.result_column.as_deref().unwrap_or("expected"))
                 .map(|value| if value.is_object() { value } else { json!({ "expected": value }) });
         }
         let mut expected = Map::new();
@@ -187,7 +206,10 @@ fn input_of(mut row: Row, is_json: bool) -> Result<String, String> {
     let input = if is_json { row.remove("input") } else { None };
     match (input, row.keys().next()) {
         (Some(input), None) => Ok(input.get().to_owned()),
-        (Some(_), Some(other)) => Err(format!("unknown field `{other}`; move it into \"input\" or \"expected\"")),
+        (Some(_), Some(other)) => Err(format!(
+            "unknown field `{other}`; move it into \"input\" or \"expected\", or name the task's arguments with \
+             --argument-column"
+        )),
         (None, Some(_)) => serde_json::to_string(&row).map_err(problem_of),
         (None, None) => Err("the row has no input".to_owned()),
     }

@@ -72,7 +72,14 @@ pub struct ImportArgs {
     /// Schema name of the jobs, if the workers require one
     #[arg(long, value_name = "NAME")]
     schema: Option<String>,
-    /// Column that has a field of the expected result; repeatable [default: the column `expected` has the whole result]
+    /// Column that is one argument of the task, e.g. input=messages; repeatable. Columns that no flag names are then
+    /// left out [default: all other columns]
+    #[arg(long = "argument-column", value_name = "COLUMN[=ARGUMENT]")]
+    argument_columns: Vec<String>,
+    /// Column that has the whole expected result [default: expected]
+    #[arg(long, value_name = "NAME", conflicts_with = "expected_columns")]
+    result_column: Option<String>,
+    /// Column that has one field of the expected result; repeatable
     #[arg(long = "expected-column", value_name = "NAME")]
     expected_columns: Vec<String>,
     /// Column that names the job in reports [default: id, if it exists]
@@ -99,8 +106,9 @@ pub(super) async fn save(args: SaveArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn import(args: ImportArgs) -> Result<(), Failure> {
-    let ImportArgs { file, directory, source, schema, expected_columns, id_column, json } = args;
-    let options = ImportOptions { source, schema: schema.unwrap_or_default(), expected_columns, id_column };
+    let ImportArgs { file, directory, source, schema, argument_columns, result_column, expected_columns, id_column, json } = args;
+    let schema = schema.unwrap_or_default();
+    let options = ImportOptions { source, schema, expected_columns, result_column, argument_columns, id_column };
     print(eval::import(&file, &directory, &options, &warn)?, &directory, json)
 }
 

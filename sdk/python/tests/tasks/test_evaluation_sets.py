@@ -331,6 +331,18 @@ def test_an_imported_set_is_judged_by_equality_or_by_a_score(tmp_path):
     evaluate(tmp_path / "set", app, replays="only", score=score, not_worse_by=0.3).assert_passed()
 
 
+def test_a_column_can_be_one_argument_or_the_whole_result(tmp_path):
+    app = App()
+
+    @app.task
+    def double(messages: list[dict[str, str]]) -> str:
+        return messages[0]["content"] * 2
+
+    row = '{"input": [{"role": "user", "content": "a"}], "target": "aa", "metadata": {}}'
+    assert imported(tmp_path, row, "--argument-column=input=messages", "--result-column=target").stderr == ""
+    evaluate(tmp_path / "set", app, replays="only").assert_passed()
+
+
 def noisy(version, seed, shift=0.0):
     app = App("meter", version=version, replay_safe=True)
 
