@@ -111,6 +111,9 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     let mut input =
         if args.tombstone { Input::empty_payload() } else { Input::open(args.file.as_deref(), format, limit).await? };
     let (topic, mut client) = connected?;
+    if topic.class == TopicClass::Jobs.name() {
+        input.skip_blank_lines();
+    }
     if let Some(compression) = args.compression {
         client = client.with_compression(compression);
     }

@@ -22,10 +22,13 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The read buffer is large, because each read is a round trip to a blocking thread.
 const BUFFER_SIZE: usize = 256 << 10;
 
+/// The most JSON input from a pipe that is kept in a temporary file while it is validated.
+const SPOOL_SIZE_MAX: usize = 1 << 30;
+
 /// The input format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
-    /// One payload per line, with any content
+    /// One payload per line, with any content; a queue gets no jobs for blank lines
     Lines,
     /// One JSON document per line; all are validated before any is sent, and blank lines are skipped
     Jsonl,
@@ -79,6 +82,9 @@ pub(super) struct Input {
     limit: SizeLimit,
     /// From the byte order mark. Lines in UTF-8 are not decoded, so they may be binary.
     encoding: &'static Encoding,
+    /// CR in a text without any LF, as Excel for Mac saves it, and otherwise LF.
+    ending: u8,
+    skips_blank_lines: bool,
     /// The number of the last line read, from 1.
     number: u64,
 }
@@ -89,7 +95,7 @@ impl Input {
     /// # Errors
     /// The input cannot be read, or a line is not valid JSON.
     pub(super) async fn open(path: Option<&Path>, format: Format, limit: SizeLimit) -> Result<Self, Failure> {
-        let Some(path) = path else { return Self::new(stdin(), format, limit).checked().await };
+        let Some(path) = path else { return Self::new(stdin(), format, limit).checked(SPOOL_SIZE_MAX).await };
         let failed = |error| Failure::failed(error).at(path.display());
         let mut file = File::open(path).await.map_err(failed)?;
         let metadata = file.metadata().await.map_err(failed)?;
@@ -100,7 +106,7 @@ impl Input {
             return Err(limit.exceeded(metadata.len() as usize).at(path.display()));
         }
         if format != Format::Jsonl || !metadata.is_file() {
-            return Self::new(file, format, limit).checked().await.map_err(|failure| failure.at(path.display()));
+            return Self::new(file, format, limit).checked(SPOOL_SIZE_MAX).await.map_err(|failure| failure.at(path.display()));
         }
         let mut checked = Self::new(file.try_clone().await.map_err(failed)?, format, limit.clone());
         while checked.next().await.map_err(|failure| unsent(failure).at(path.display()))?.is_some() {}
@@ -113,18 +119,25 @@ impl Input {
         Self::new(tokio::io::empty(), Format::Whole, SizeLimit::default())
     }
 
+    /// Skips blank lines, unless one is the whole input, as from `echo`.
+    pub(super) fn skip_blank_lines(&mut self) {
+        self.skips_blank_lines = true;
+    }
+
     fn new(reader: impl AsyncRead + Send + Unpin + 'static, format: Format, limit: SizeLimit) -> Self {
         Self {
             reader: Box::new(BufReader::with_capacity(BUFFER_SIZE, reader)),
             format,
             limit,
             encoding: UTF_8,
+            ending: b'\n',
+            skips_blank_lines: false,
             number: 0,
         }
     }
 
     /// Validates JSON input that can only be read once, spooling it to a temporary file.
-    async fn checked(mut self) -> Result<Self, Failure> {
+    async fn checked(mut self, size_max: usize) -> Result<Self, Failure> {
         if self.format != Format::Jsonl {
             return Ok(self);
         }
@@ -132,9 +145,17 @@ impl Input {
             Failure::failed(format!("cannot write the input to a temporary file for validation: {error}"))
         };
         let mut kept = BufWriter::new(File::from_std(tempfile::tempfile().map_err(failed)?));
+        let mut size = 0;
         while let Some(mut line) = self.line().await.map_err(unsent)? {
             self.check(&line).map_err(unsent)?;
             line.push(b'\n');
+            size += line.len();
+            if size > size_max {
+                return Err(unsent(Failure::failed(format!(
+                    "the piped input is over {size_max} bytes, the limit for validating it first; use --file with a \
+                     regular file, or --format lines"
+                ))));
+            }
             kept.write_all(&line).await.map_err(failed)?;
         }
         kept.flush().await.map_err(failed)?;
@@ -161,12 +182,15 @@ impl Input {
             }
             return Ok(Some(payload.into()));
         }
+        let mut only_line = None;
         while let Some(line) = self.line().await? {
-            if self.format == Format::Lines || self.check(&line)? {
+            if self.format == Format::Lines && self.skips_blank_lines && line.trim_ascii().is_empty() {
+                only_line = (self.number == 1).then_some(line);
+            } else if self.format == Format::Lines || self.check(&line)? {
                 return Ok(Some(line.into()));
             }
         }
-        Ok(None)
+        Ok(only_line.map(Bytes::from))
     }
 
     /// The number of the line that [`Input::next`] last returned.
@@ -179,19 +203,23 @@ impl Input {
         if self.number == 0 {
             self.read_mark().await.map_err(unreadable)?;
         }
-        let mut line = Vec::new();
-        if self.encoding == UTF_8 {
-            // Allow for the line ending.
-            let mut limited = (&mut self.reader).take(self.limit.size_max as u64 + 2);
-            limited.read_until(b'\n', &mut line).await.map_err(unreadable)?;
-        } else {
-            line = self.utf_16_line().await?.into_bytes();
+        let mut line = self.encoded_line().await.map_err(unreadable)?;
+        if self.number == 0 && has_cr_endings(&self.encoding.decode_without_bom_handling(&line).0) {
+            self.ending = b'\r';
+            self.unread(line);
+            line = self.encoded_line().await.map_err(unreadable)?;
         }
         if line.is_empty() {
             return Ok(None);
         }
         self.number += 1;
-        let is_complete = line.last() == Some(&b'\n');
+        if self.encoding != UTF_8 {
+            let text = self.encoding.decode_without_bom_handling_and_without_replacement(&line).map(String::from);
+            let invalid =
+                || Failure::failed("invalid UTF-16; save the input as UTF-8").at(format_args!("line {}", self.number));
+            line = text.ok_or_else(invalid)?.into_bytes();
+        }
+        let is_complete = line.last() == Some(&self.ending);
         if is_complete {
             line.pop();
             if line.last() == Some(&b'\r') {
@@ -214,7 +242,7 @@ impl Input {
             && Instant::now() < deadline
             && let Ok(Ok(buffer)) = timeout_at(deadline, self.reader.fill_buf()).await
         {
-            let end = buffer.iter().position(|byte| *byte == b'\n').filter(|_| self.format != Format::Whole);
+            let end = buffer.iter().position(|byte| *byte == self.ending).filter(|_| self.format != Format::Whole);
             let count = end.unwrap_or(buffer.len());
             size += count;
             last = buffer[..count].last().copied().or(last);
@@ -232,25 +260,32 @@ impl Input {
         let mut start = Vec::new();
         (&mut self.reader).take(MARK_SIZE_MAX).read_until(b'\n', &mut start).await?;
         let (encoding, mark_size) = Encoding::for_bom(&start).unwrap_or((UTF_8, 0));
-        let rest = std::mem::replace(&mut self.reader, Box::new(tokio::io::empty()));
-        self.reader = Box::new(io::Cursor::new(start.split_off(mark_size)).chain(rest));
+        self.unread(start.split_off(mark_size));
         self.encoding = encoding;
         Ok(())
     }
 
-    /// Reads a line of UTF-16, including its line ending.
-    async fn utf_16_line(&mut self) -> Result<String, Failure> {
-        let ending = if self.encoding == UTF_16LE { b"\n\0" } else { b"\0\n" };
+    /// Puts `bytes` back before the rest of the input.
+    fn unread(&mut self, bytes: Vec<u8>) {
+        let rest = std::mem::replace(&mut self.reader, Box::new(tokio::io::empty()));
+        self.reader = Box::new(io::Cursor::new(bytes).chain(rest));
+    }
+
+    /// Reads a line in the input's encoding, including its line ending.
+    async fn encoded_line(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        while bytes.len() / 2 <= self.limit.size_max + 1 && !bytes.ends_with(ending) {
-            if (&mut self.reader).take(2).read_to_end(&mut bytes).await.map_err(unreadable)? < 2 {
+        if self.encoding == UTF_8 {
+            // Allow for the line ending.
+            (&mut self.reader).take(self.limit.size_max as u64 + 2).read_until(self.ending, &mut bytes).await?;
+            return Ok(bytes);
+        }
+        let ending = if self.encoding == UTF_16LE { [self.ending, 0] } else { [0, self.ending] };
+        while bytes.len() / 2 <= self.limit.size_max + 1 && !bytes.ends_with(&ending) {
+            if (&mut self.reader).take(2).read_to_end(&mut bytes).await? < 2 {
                 break;
             }
         }
-        let line = self.encoding.decode_without_bom_handling_and_without_replacement(&bytes);
-        line.map(String::from).ok_or_else(|| {
-            Failure::failed("invalid UTF-16; save the input as UTF-8").at(format_args!("line {}", self.number + 1))
-        })
+        Ok(bytes)
     }
 
     /// Validates the last line read as JSON. Returns `false` if it is blank.
@@ -271,6 +306,11 @@ impl Input {
     }
 }
 
+/// Whether the input up to its first LF has none, but is text with a CR.
+fn has_cr_endings(start: &str) -> bool {
+    start.contains('\r') && start.bytes().all(|byte| !byte.is_ascii_control() || matches!(byte, b'\r' | b'\t'))
+}
+
 fn unreadable(error: io::Error) -> Failure {
     Failure::failed(format!("input: {error}"))
 }
@@ -283,8 +323,15 @@ fn unsent(failure: Failure) -> Failure {
 mod tests {
     use super::*;
 
+    fn input_of(input: &[u8], format: Format) -> Input {
+        Input::new(io::Cursor::new(input.to_vec()), format, SizeLimit::default())
+    }
+
     async fn payloads(input: &[u8], format: Format) -> Result<Vec<Bytes>, Failure> {
-        let mut input = Input::new(io::Cursor::new(input.to_vec()), format, SizeLimit::default()).checked().await?;
+        read_all(input_of(input, format).checked(SPOOL_SIZE_MAX).await?).await
+    }
+
+    async fn read_all(mut input: Input) -> Result<Vec<Bytes>, Failure> {
         let mut out = Vec::new();
         while let Some(payload) = input.next().await? {
             out.push(payload);
@@ -299,6 +346,33 @@ mod tests {
         assert_eq!(payloads(b"", Format::Lines).await.unwrap(), [""; 0]);
         assert_eq!(payloads(b"one\r\n\n", Format::Whole).await.unwrap(), ["one\r\n\n"]);
         assert_eq!(payloads(b"", Format::Whole).await.unwrap(), [""]);
+    }
+
+    #[tokio::test]
+    async fn cr_ends_lines_only_in_a_text_without_lf() {
+        assert_eq!(payloads(b"one\r\rthree\r", Format::Lines).await.unwrap(), ["one", "", "three"]);
+        assert_eq!(payloads(b"{}\r[]", Format::Jsonl).await.unwrap(), ["{}", "[]"]);
+        assert_eq!(payloads(b"\xff\xfea\0\r\0b\0", Format::Lines).await.unwrap(), ["a", "b"]);
+        assert_eq!(payloads(b"a\rb\nc\rd", Format::Lines).await.unwrap(), ["a\rb", "c\rd"]);
+        assert_eq!(payloads(b"\x01\r\x02", Format::Lines).await.unwrap(), ["\x01\r\x02"]);
+        let line = "x".repeat(limits::PAYLOAD_SIZE_MAX / 2) + "\r";
+        assert_eq!(payloads(line.repeat(5).as_bytes(), Format::Lines).await.unwrap().len(), 5);
+    }
+
+    #[tokio::test]
+    async fn a_blank_line_is_a_job_only_if_it_is_the_whole_input() {
+        for (text, jobs) in [("\na\r\n \t\r\nb\n\n", vec!["a", "b"]), ("\n\n", vec![]), ("\n", vec![""])] {
+            let mut input = input_of(text.as_bytes(), Format::Lines);
+            input.skip_blank_lines();
+            assert_eq!(read_all(input).await.unwrap(), jobs);
+        }
+    }
+
+    #[tokio::test]
+    async fn piped_json_is_spooled_up_to_a_limit() {
+        assert!(input_of(b"{}\n{}\n", Format::Jsonl).checked(6).await.is_ok());
+        let error = input_of(b"{}\n{}\n", Format::Jsonl).checked(5).await.err().unwrap().to_string();
+        assert!(error.contains("over 5 bytes") && error.contains("--file"), "{error}");
     }
 
     #[tokio::test]
