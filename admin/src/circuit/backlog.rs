@@ -49,7 +49,7 @@ pub(crate) async fn risks(
 }
 
 async fn keeps_renamed_edges(control: &mut Control) -> Result<bool, Error> {
-    let request = control.request(wire::ClusterStatusRequest::default());
+    let request = control.request(wire::ClusterStatusRequest {});
     Ok(control.client().cluster_status(request).await?.into_inner().format >= Feature::EdgeRenames.format())
 }
 

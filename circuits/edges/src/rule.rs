@@ -3,8 +3,8 @@
 use arqon_expressions::{CompileError, Expression, ResultType, Value};
 use arqon_proto::limits::HOP_COUNT_MAX;
 use arqon_proto::{
-    ARTIFACTS_HEADER, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass, is_job_header,
-    is_tombstone, retried_run,
+    ARTIFACTS_HEADER, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass,
+    is_job_header, is_tombstone, retried_run,
     wire::{EdgeDefinition, EdgeTarget, RecordExtension},
 };
 use bytes::Bytes;

@@ -48,8 +48,9 @@ impl EdgeSpec {
             // With equal ids, the queue would take the jobs of one edge for duplicates of another's.
             if job.id.is_empty() && targets.iter().filter(|target| **target == edge.to).count() > 1 {
                 let prefix = format!("{circuit}/{}/", edge.name);
-                job.id =
-                    format!("{JOB_ID_HEADER:?} in event.headers ? {prefix:?} + event.headers[{JOB_ID_HEADER:?}] : null");
+                job.id = format!(
+                    "{JOB_ID_HEADER:?} in event.headers ? {prefix:?} + event.headers[{JOB_ID_HEADER:?}] : null"
+                );
             }
         }
     }

@@ -62,7 +62,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
 
 pub(super) fn records(text: &str, delimiter: u8) -> impl Iterator<Item = StringRecord> {
     let mut builder = ReaderBuilder::new();
-    builder.delimiter(delimiter).has_headers(false).flexible(true).trim(Trim::All).quoting(has_quoting(text, delimiter));
+    builder
+        .delimiter(delimiter)
+        .has_headers(false)
+        .flexible(true)
+        .trim(Trim::All)
+        .quoting(has_quoting(text, delimiter));
     // Valid UTF-8 in memory, with rows of any length, cannot fail.
     builder.from_reader(text.as_bytes()).into_records().flatten()
 }

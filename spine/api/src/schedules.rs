@@ -140,8 +140,9 @@ pub(crate) fn check(schedule: &wire::Schedule, known: Option<&wire::Schedule>, n
     let is_stored = known.is_some_and(|known| (&known.cron, &known.topic) == (&schedule.cron, &schedule.topic));
     if let Some(same) = shorten_cron_steps(&schedule.cron).filter(|_| !is_stored) {
         let cron = &schedule.cron;
-        let problem =
-            format!("cron {cron:?} has a step that is longer than its field, and means {same:?}; list the times instead");
+        let problem = format!(
+            "cron {cron:?} has a step that is longer than its field, and means {same:?}; list the times instead"
+        );
         return Err(invalid("cron", problem));
     }
     wire::ScheduleOverlap::try_from(schedule.overlap).map_err(|_| invalid("overlap", "unknown overlap policy"))?;

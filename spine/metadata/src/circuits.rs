@@ -312,7 +312,12 @@ impl MetadataState {
     }
 
     /// As [`EdgeSpec::renamed_from`], if the cluster's format knows renames.
-    pub fn renamed_edge<'a>(&self, edge: &EdgeSpec, before: &'a [EdgeSpec], after: &[EdgeSpec]) -> Option<&'a EdgeSpec> {
+    pub fn renamed_edge<'a>(
+        &self,
+        edge: &EdgeSpec,
+        before: &'a [EdgeSpec],
+        after: &[EdgeSpec],
+    ) -> Option<&'a EdgeSpec> {
         edge.renamed_from(before, after).filter(|_| self.format() >= Feature::EdgeRenames.format())
     }
 

@@ -106,7 +106,17 @@ pub(super) async fn save(args: SaveArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn import(args: ImportArgs) -> Result<(), Failure> {
-    let ImportArgs { file, directory, source, schema, argument_columns, result_column, expected_columns, id_column, json } = args;
+    let ImportArgs {
+        file,
+        directory,
+        source,
+        schema,
+        argument_columns,
+        result_column,
+        expected_columns,
+        id_column,
+        json,
+    } = args;
     let schema = schema.unwrap_or_default();
     let options = ImportOptions { source, schema, expected_columns, result_column, argument_columns, id_column };
     print(eval::import(&file, &directory, &options, &warn)?, &directory, json)

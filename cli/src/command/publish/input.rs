@@ -106,7 +106,10 @@ impl Input {
             return Err(limit.exceeded(metadata.len() as usize).at(path.display()));
         }
         if format != Format::Jsonl || !metadata.is_file() {
-            return Self::new(file, format, limit).checked(SPOOL_SIZE_MAX).await.map_err(|failure| failure.at(path.display()));
+            return Self::new(file, format, limit)
+                .checked(SPOOL_SIZE_MAX)
+                .await
+                .map_err(|failure| failure.at(path.display()));
         }
         let mut checked = Self::new(file.try_clone().await.map_err(failed)?, format, limit.clone());
         while checked.next().await.map_err(|failure| unsent(failure).at(path.display()))?.is_some() {}

@@ -212,7 +212,8 @@ async fn complete(job: &Job, settings: &JobSettings, result: NewEvent) -> Result
     if settings.results_topic.is_empty() {
         return job.ack().await.map(|()| Ok(Settled::WithoutResult));
     }
-    let is_trusted = (settings.args.trust_exit_code || is_error_data(&result.payload)) && result.stated_outcome().is_none();
+    let is_trusted =
+        (settings.args.trust_exit_code || is_error_data(&result.payload)) && result.stated_outcome().is_none();
     let result = if is_trusted { result.outcome(arqon_sdk::Outcome::Succeeded) } else { result };
     let stated = result.stated_outcome().map(wire::Outcome::from).unwrap_or_default();
     let outcome = arqon_sdk::Outcome::of(stated, &settings.args.result_schema, &result.payload);
