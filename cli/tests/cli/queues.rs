@@ -48,7 +48,7 @@ fn results(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn jobs_that_would_expire_before_they_are_due_get_a_warning() {
+fn jobs_that_would_expire_before_they_are_due_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     succeed(&mut cluster.arqon(&["topic", "create", "demo.jobs"]), b"");
