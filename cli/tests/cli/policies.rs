@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::running::{Cluster, arqon, documents, fail, run, succeed};
 
 const PULSE_LIMITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/pulse_limits.wasm");
+const PROMPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/prompts.wasm");
 const STORAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/storage.tar.gz");
 
 #[test]
@@ -94,4 +95,32 @@ fn a_shield_keeps_the_order_of_batches_that_it_evaluates_concurrently() {
     assert!(error.contains("1995 published"), "{error}");
     let stored = documents(&mut cluster.arqon(&["consume", "files", "--from", "earliest", "--limit", "1995"]), b"");
     assert_eq!(stored, (0..2_000).filter(is_allowed).map(line).collect::<Vec<_>>());
+}
+
+#[test]
+fn every_matching_policy_applies_unless_a_binding_overrides() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    let command = |args: &str| cluster.arqon(&args.split(' ').collect::<Vec<_>>());
+    let text = |args: &str| String::from_utf8(run(&mut command(args), b"").stdout).unwrap();
+    succeed(&mut command("topic create shop"), b"");
+    succeed(&mut cluster.arqon(&["overseer", "add", PROMPTS]), b"");
+    succeed(&mut cluster.arqon(&["overseer", "add", STORAGE, "--input", "payload"]), b"");
+    succeed(&mut command("overseer bind prompts *"), b"");
+    succeed(&mut command("overseer bind storage shop"), b"");
+    let card = br#"{"prompt":"bill 4000 1111 2222 3333","bucket":"notes","size":1}"#;
+    for server in [cluster.text("server"), cluster.text("shield")] {
+        let publish = format!("publish shop --server {server}");
+        succeed(&mut command(&publish), card);
+        // The first policy quarantines an event without a prompt, and the second blocks this one.
+        assert!(fail(&mut command(&publish), br#"{"bucket":"notes","size":99}"#, 1).contains("\"storage\" blocks"));
+    }
+    let stored = || text("consume shop --from earliest --stop-at-end");
+    assert_eq!((stored().matches("[card]").count(), stored().contains("4000")), (2, false));
+    assert_eq!(text("consume overseer.quarantine --from earliest --stop-at-end"), "");
+    assert!(text("overseer backtest shop").contains("evaluated with prompts, storage"));
+
+    assert!(text("overseer bind storage shop --override").contains("shop is exempt"));
+    succeed(&mut command("publish shop"), card);
+    assert!(stored().contains("4000"));
 }
