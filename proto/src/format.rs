@@ -82,6 +82,7 @@ features! {
     19  HeldTime           "Job ids, producers, schedules and provider keys survive a wrong clock."
     19  PartitionRecovery  "Recovery of one partition from its surviving replica."
     19  JobIdCounts        "The queue setting `job_ids`."
+    20  JobSubmitters      "The jobs of a client that may only publish record their submitter."
     20  StackedPolicies    "Bindings that add to the wider ones, and several policies for one pattern."
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
     20  PlacedKeys         "A new compacted topic without Kafka settings refuses keys outside their partition."

@@ -72,7 +72,7 @@ needs! {
     // Each watch is checked as its `Work` request.
     WatchWork(_request) => Need::Token,
     ConsumerSync(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
-    // A client that may publish jobs may also inspect and cancel them.
+    // The handlers of these three limit a client that may only publish to the jobs of its subject.
     DescribeJob(request) => Need::AnyOfTopic(&request.topic),
     CancelJob(request) => Need::Topic(Verb::Publish, &request.topic),
     // Keys, errors and logs need `Read` on the topic or its results, and a filter expression on the topic.

@@ -720,6 +720,8 @@ pub struct JobStamp {
     pub foreign_members: bool,
     #[prost(bool, tag = "25")]
     pub step: bool,
+    #[prost(fixed64, tag = "40")]
+    pub submitter: u64,
     #[prost(uint32, tag = "26")]
     pub id_count_max: u32,
 }

@@ -248,6 +248,12 @@ pub fn share_of(fairness_key: &str) -> u32 {
     (xxhash_rust::xxh3::xxh3_64(fairness_key.as_bytes()) as u32).max(1)
 }
 
+/// The hash that represents the subject of a submitter's token. Never 0.
+#[must_use]
+pub fn submitter_of(subject: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(subject.as_bytes()).max(1)
+}
+
 /// The hash that represents a version of an app. Never 0.
 #[must_use]
 pub fn pin_of(app: &str, version: &str) -> u64 {

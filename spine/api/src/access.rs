@@ -161,6 +161,15 @@ impl WorkerAccess {
     }
 }
 
+/// The error for a client that may only publish, and cancels a job that is not its own.
+pub(super) fn foreign_job(jobs: &wire::TopicConfig) -> Error {
+    let message = format!(
+        "the token may cancel only the jobs that its subject submitted; others also need read:{} or admin:{}",
+        jobs.results_topic, jobs.name
+    );
+    error(ErrorKind::Denied, message).about(jobs.name.clone())
+}
+
 fn denied(jobs: &str, results: &str) -> Error {
     let message = format!("the token does not allow publish:{results}, which a worker of {jobs} needs for its results");
     error(ErrorKind::Denied, message).about(results)

@@ -30,7 +30,7 @@ impl JobListingApi {
         if !request.states_without_handovers.is_empty() && !pipelines.may_have_handovers(&request).await {
             request.states = std::mem::take(&mut request.states_without_handovers);
         }
-        let mut page = partition.query_jobs(&request)?.page().await?;
+        let mut page = partition.query_jobs(&request)?.limited_to(partition.limited_to(session)).page().await?;
         if follows {
             pipelines.complete(&request, &mut page).await;
         }

@@ -227,13 +227,28 @@ impl JobApi {
             let pipelines = Box::pin(reader.describe(&partition, &request, query)).await?;
             return Ok(wire::JobDescription { pipelines: Some(pipelines), ..Default::default() });
         }
-        partition.describe_job(&request).await
+        let mut job = partition.describe_job(&request).await?;
+        if let Some(submitter) = partition.limited_to(session)
+            && partition.is_foreign_job(job.offset, submitter).await?
+        {
+            // Its state stays, because the client may have submitted the same id or be following a pipeline.
+            job.job_id.clear();
+            job.groups.clear();
+        }
+        Ok(job)
     }
 
     pub async fn cancel(&self, session: &Session, request: wire::CancelJob) -> Result<wire::JobDescription, Error> {
         authorize(session, &request)?;
         let expected =
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
-        self.router.expected_partition(session, &request.topic, expected)?.cancel_job(&request).await
+        let partition = self.router.expected_partition(session, &request.topic, expected)?;
+        if let Some(submitter) = partition.limited_to(session) {
+            let job = partition.describe_job(&wire::DescribeJob { offset: request.offset, ..Default::default() }).await?;
+            if partition.is_foreign_job(job.offset, submitter).await? {
+                return Err(super::access::foreign_job(partition.topic()));
+            }
+        }
+        partition.cancel_job(&request).await
     }
 }

@@ -10,6 +10,7 @@
 //!   reading    result_index.rs    finds the results of given jobs
 //!              result_search.rs   finds results for listings of jobs
 //!              result_waiters.rs  wakes the long polls that await a result
+//!              submitters.rs      limits a client that may only publish to its own jobs
 //!              sweep_index.rs     finds the jobs of a named sweep or map
 //!   retention  join_holds.rs      retention holds of joins
 //!              pipeline_holds.rs  retention holds of open pipelines
@@ -29,4 +30,5 @@ pub(super) mod pipeline_holds;
 pub(super) mod result_index;
 pub(super) mod result_search;
 pub(super) mod result_waiters;
+pub(super) mod submitters;
 pub(super) mod sweep_index;

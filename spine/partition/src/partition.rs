@@ -19,7 +19,7 @@ use crate::{
     circuits::{Circuits, Derived, EdgeSink},
     consumers::{ConsumerGroups, kafka::KafkaGroups},
     growth,
-    jobs::{artifacts::ArtifactRetention, job_stamps::Submitter, result_search},
+    jobs::{artifacts::ArtifactRetention, job_stamps::Submitter, result_search, submitters},
     leader_tasks::LeaderTasks,
     log::{
         BackupSteps, Chain, Compactor, Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue,
@@ -568,6 +568,16 @@ impl Partition {
     /// Returns the status of a job.
     pub async fn describe_job(&self, request: &wire::DescribeJob) -> Result<wire::JobDescription, Error> {
         self.parts.queue.describe_job(request).await
+    }
+
+    /// The submitter to whose jobs `session` is limited, or `None` if it has access to all.
+    pub fn limited_to(&self, session: &Session) -> Option<u64> {
+        submitters::limited_to(self.replica(), session)
+    }
+
+    /// Whether `submitter` did not submit the job with the original offset `first`.
+    pub async fn is_foreign_job(&self, first: u64, submitter: u64) -> Result<bool, Error> {
+        submitters::is_foreign(self.replica(), first, submitter).await
     }
 
     /// Cancels a job.

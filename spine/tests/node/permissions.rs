@@ -177,3 +177,29 @@ async fn a_worker_of_one_group_settles_the_jobs_of_replays_only_as_an_operator()
     }
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_may_only_publish_lists_and_cancels_only_its_own_jobs() {
+    let cluster = queue(true).await;
+    let token = |subject: &str, permissions: &[&str]| {
+        cluster.signer.mint(&arqon_proto::Claims { sub: subject.into(), ..cluster.claims("acme", permissions) }).unwrap()
+    };
+    let mut ada = cluster.connect(0, &token("ada", &["publish:a.jobs"])).await;
+    let mut bob = cluster.connect(0, &token("bob", &["publish:a.jobs"])).await;
+    let mut reader = cluster.connect(0, &token("eve", &["publish:a.jobs", "read:a.results"])).await;
+    ada.produce("a.jobs", 0, batch(&["of ada"])).await.unwrap();
+    bob.produce("a.jobs", 0, batch(&["of bob"])).await.unwrap();
+    for (client, expected) in [(&mut ada, vec![2]), (&mut bob, vec![3]), (&mut reader, vec![3, 2, 1, 0])] {
+        let list = wire::ListJobs { topic: "a.jobs".into(), ..Default::default() };
+        let (answer, _) = client.request(Body::ListJobs(list.into()), &[]).await.unwrap();
+        let Body::JobList(page) = answer else { panic!("{answer:?}") };
+        assert_eq!(page.jobs.iter().map(|job| job.offset).collect::<Vec<_>>(), expected);
+    }
+    let cancel = |offset| Body::CancelJob(wire::CancelJob { topic: "a.jobs".into(), offset, ..Default::default() });
+    for offset in [0, 3] {
+        assert_eq!(ada.request(cancel(offset), &[]).await.unwrap_err().code(), ErrorCode::AuthorizationDenied);
+    }
+    ada.request(cancel(2), &[]).await.unwrap();
+    reader.request(cancel(3), &[]).await.unwrap();
+    cluster.shutdown().await;
+}

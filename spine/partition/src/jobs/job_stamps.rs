@@ -124,6 +124,10 @@ pub(crate) fn check_batch(
         // Taking turns would reorder the jobs of an ordered key.
         all.filter(|job| job.share == 0 && job.order == 0).for_each(|job| job.share = share);
     }
+    if let Some(submitter) = session.filter(|_| !has_leases).and_then(|it| super::submitters::limited_to(replica, it)) {
+        jobs.resize_with(batch.header.record_count as usize, || None);
+        jobs.iter_mut().for_each(|job| job.get_or_insert_default().submitter = submitter);
+    }
     if jobs.is_empty() {
         return Ok(None);
     }
@@ -146,7 +150,7 @@ fn record_limit(replica: &Replica, batch: &Batch, author: Author) -> RecordLimit
     if is_exempt { RecordLimit::LARGEST } else { RecordLimit::stored(settings.message_size_max) }
 }
 
-/// A client that may publish to a queue may also inspect and cancel its jobs, so naming them gains it nothing.
+/// A client that may publish to a queue may also describe its jobs, so naming them gains it nothing.
 fn may_publish(session: Option<&Session>, topic: &str) -> bool {
     session.is_none_or(|session| session.allows(Verb::Publish, topic))
 }

@@ -49,6 +49,8 @@ pub struct JobQuery<'a> {
     /// Set if the filter selects one sweep.
     sweep: Option<(&'a SweepIndex, SweepName)>,
     source: Source,
+    /// Set if only this submitter's jobs may be listed.
+    submitter: Option<u64>,
     /// No job from this offset on has a result. Only a listing of ended jobs looks it up.
     answered_end: u64,
 }
@@ -74,6 +76,7 @@ impl<'a> JobQuery<'a> {
             filter_error: OnceLock::new(),
             sweep: None,
             source: Source::new(replica),
+            submitter: None,
             answered_end: 0,
         })
     }
@@ -81,6 +84,12 @@ impl<'a> JobQuery<'a> {
     /// Lets a listing of one sweep skip the jobs of others.
     pub(crate) fn with_index(self, index: &'a SweepIndex) -> Self {
         Self { sweep: SweepName::in_filter(&self.request.filter).map(|name| (index, name)), ..self }
+    }
+
+    /// Lists only the jobs of `submitter`, if there is one.
+    #[must_use]
+    pub fn limited_to(self, submitter: Option<u64>) -> Self {
+        Self { submitter, ..self }
     }
 
     /// The most jobs that the page may have.
@@ -346,6 +355,9 @@ impl<'a> JobQuery<'a> {
                 .map(|stamps| stamps.read(index as u64, |stamp| (stamp.job.cloned(), stamp.source.edge_id)));
             let (stamp, edge_id) = stamp.transpose()?.unwrap_or_default();
             let stamp = stamp.unwrap_or_default();
+            if self.submitter.is_some_and(|submitter| submitter != stamp.submitter) {
+                continue;
+            }
             if request.unlinked_retries && (stamp.retry_of.is_some() || edge_id != 0) {
                 continue;
             }
