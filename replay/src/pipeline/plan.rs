@@ -84,7 +84,7 @@ pub struct Edge {
     pub message_size_max: u32,
 }
 
-/// All that a driver needs. The replay stores it as JSON.
+/// All that a driver needs. The replay stores it as JSON, from which the Spine learns who may read the journal.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
     pub shape: Shape,

@@ -11,7 +11,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use antidote::{Mutex, RwLock};
 use arqon_proto::{Need, Needs, Session, TopicClass, Verb, wire};
 use arqon_spine_cluster::{identity::Identity, routing::Router};
-use arqon_spine_core::error::{Error, ErrorKind, error};
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error},
+    replay_state::{copied_results, replay_spec},
+};
 
 /// Maximum number of subjects logged for relying on the non-strict rule.
 const LOGGED_COUNT_MAX: usize = 1_000;
@@ -28,6 +31,25 @@ pub fn authorize(session: &Session, request: &impl Needs) -> Result<(), Error> {
     let shown: String = need.topic().chars().take(200).collect();
     let message = need.refusal(&shown);
     Err(error(ErrorKind::Denied, message).about(shown))
+}
+
+/// Checks that `session` may read `topic` if that is the journal of a pipeline replay, which holds the results of every
+/// queue of the pipeline.
+///
+/// # Errors
+/// AUTHORIZATION_DENIED naming the missing permission.
+pub(super) fn authorize_journal(router: &Router, session: &Session, topic: &str) -> Result<(), Error> {
+    if session.admin || !topic.contains(".replays.") {
+        return Ok(());
+    }
+    let published = router.metadata.published();
+    let mut specs = published.state.replays_of(&session.tenant).map(|replay| replay_spec(replay));
+    let copied = specs.find(|spec| spec.is_pipeline() && spec.results == topic).map(copied_results);
+    let Some(results) = copied.into_iter().flatten().find(|results| !Need::Read(results).is_met_by(session)) else {
+        return Ok(());
+    };
+    let message = format!("{topic} holds copies from {results}, and {}", Need::Read(&results).refusal(&results));
+    Err(error(ErrorKind::Denied, message).about(results))
 }
 
 /// The tokens of one client connection.

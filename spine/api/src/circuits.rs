@@ -86,6 +86,7 @@ impl CircuitApi {
             job_options::check(&published.state, &session.tenant, edge)?;
             if is_broker_edge(edge) {
                 authorize(session, &Need::Topic(Verb::Subscribe, &edge.from))?;
+                super::access::authorize_journal(&self.router, session, &edge.from)?;
                 authorize(session, &Need::Topic(Verb::Publish, &edge.to))?;
             }
         }

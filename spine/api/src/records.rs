@@ -191,6 +191,7 @@ impl RecordApi {
     /// The partition that a fetch reads. The port reads it, possibly more than once, as its flow control allows.
     pub fn fetch_source(&self, session: &Session, request: &wire::Fetch) -> Result<Partition, Error> {
         authorize(session, request)?;
+        super::access::authorize_journal(&self.router, session, &request.topic)?;
         let expected =
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         let partition = self.router.expected_partition(session, &request.topic, expected);

@@ -21,6 +21,8 @@ use arqon_spine_core::{
 };
 use bytes::Bytes;
 
+pub use arqon_spine_core::replay_state::replay_results;
+
 pub use self::pipelines::may_drive;
 use super::{MetadataState, Topic};
 
@@ -62,11 +64,6 @@ fn key(spec: &ReplaySpec) -> (String, String) {
 /// The name by which users know a replay. For a child, that is its parent's.
 pub fn listed_name(spec: &ReplaySpec) -> &str {
     if spec.is_child() { &spec.parent } else { &spec.name }
-}
-
-/// Where the results of a topic's replays go.
-pub fn replay_results(jobs: &str) -> String {
-    format!("{}.replays.results", jobs.strip_suffix(".jobs").unwrap_or(jobs))
 }
 
 /// Ends a replay, and drops its samples.

@@ -209,3 +209,24 @@ async fn fed_jobs_are_validated_and_obey_the_quotas() {
     .await;
     driven.cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_journal_is_readable_only_with_the_results_of_every_queue() {
+    let driven = Driven::start(1).await;
+    let queues = r#""shape": {"queues": {"bank.jobs": {"results_topic": "bank.results"}}}"#;
+    for (name, rest, needed) in [
+        ("live", r#""selection": {}"#, "read:bank.results"),
+        ("set", r#""selection": null, "steps": {"bank.jobs": {"run": {}}}"#, "read:bank.replays.results"),
+    ] {
+        let spec = wire::ReplaySpec { name: name.into(), pipeline: format!("{{{queues}, {rest}}}"), ..Default::default() };
+        let journal = driven.start_replay(spec).await.results;
+        let cluster = &driven.cluster;
+        let mut outsider = cluster.connect(0, &cluster.token("acme", &["read:a.*"])).await;
+        let refusal = outsider.fetch(arqon_test_cluster::fetch_from(&journal, 0)).await.unwrap_err();
+        assert!(refusal.code() == wire::ErrorCode::AuthorizationDenied && refusal.message.contains(needed), "{refusal:?}");
+        let mut reader = cluster.connect(0, &cluster.token("acme", &["read:a.*", needed])).await;
+        until("the journal is read", async || reader.fetch(arqon_test_cluster::fetch_from(&journal, 0)).await.is_ok())
+            .await;
+    }
+    driven.cluster.shutdown().await;
+}
