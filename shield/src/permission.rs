@@ -38,7 +38,7 @@ pub(crate) fn check(session: &Session, request: &Body) -> Result<(), wire::Error
     }
     Err(wire::Error {
         code: ErrorCode::AuthorizationDenied.into(),
-        message: need.refusal(need.topic()),
+        message: need.refusal(need.topic()) + session.denial_advice(),
         field: need.topic().to_owned(),
         ..Default::default()
     })

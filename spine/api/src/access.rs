@@ -29,7 +29,7 @@ pub fn authorize(session: &Session, request: &impl Needs) -> Result<(), Error> {
         return Ok(());
     }
     let shown: String = need.topic().chars().take(200).collect();
-    let message = need.refusal(&shown);
+    let message = need.refusal(&shown) + session.denial_advice();
     Err(error(ErrorKind::Denied, message).about(shown))
 }
 

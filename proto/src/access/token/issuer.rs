@@ -42,7 +42,8 @@ pub struct Issuer {
     /// Claims that hold permissions, roles, groups or scopes, as lists or space-separated strings.
     #[serde(default = "permission_claims_default")]
     pub permission_claims: Vec<String>,
-    /// Maps their values to permissions, or to `admin` for the role. Values that are permissions need no entry.
+    /// Maps their values to permissions, or to `admin` for the role. Only the values of a claim that is named
+    /// `permissions` need no entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub grants: BTreeMap<String, Vec<String>>,
     /// Accept ID tokens too. Needed for Dex, whose access tokens cannot be told from its ID tokens.
@@ -67,9 +68,10 @@ fn id_claim_default() -> String {
 }
 
 fn permission_claims_default() -> Vec<String> {
-    vec!["permissions".to_owned()]
+    vec![PERMISSIONS_CLAIM.to_owned()]
 }
 
+const PERMISSIONS_CLAIM: &str = "permissions";
 const TENANT_CLAIM: &str = "tenant_id";
 /// Entra ID's name for `jti`.
 const ENTRA_ID_CLAIM: &str = "uti";
@@ -136,14 +138,19 @@ impl Issuer {
         let mut session = Session { tenant, subject: text(&self.subject_claim)?, ..Session::default() };
         session.id = text(&self.id_claim).or_else(|_| text(ENTRA_ID_CLAIM)).unwrap_or_default();
         session.aliases = shape::aliases(claims, &session.subject);
-        for value in self.permission_claims.iter().filter_map(|name| find(claims, name)).flat_map(values) {
-            match self.grants.get(value) {
-                Some(grants) => {
+        for name in &self.permission_claims {
+            // Users can often name groups and request scopes themselves.
+            let holds_permissions = name.rsplit(['.', '/', ':']).next() == Some(PERMISSIONS_CLAIM);
+            for value in find(claims, name).map(values).unwrap_or_default() {
+                if let Some(grants) = self.grants.get(value) {
                     session.admin |= grants.iter().any(|text| text == ADMIN_ROLE);
                     session.permissions.extend(grants.iter().filter_map(|text| Permission::parse(text)));
+                } else if holds_permissions {
+                    // A tenant's identity provider must not grant cluster permissions; only the configuration may.
+                    session.permissions.extend(Permission::parse(value).filter(|held| !held.is_for_cluster()));
+                } else {
+                    session.has_unmapped_permission |= Permission::parse(value).is_some();
                 }
-                // A tenant's identity provider must not grant cluster permissions; only the configuration may.
-                None => session.permissions.extend(Permission::parse(value).filter(|held| !held.is_for_cluster())),
             }
         }
         Ok(session)

@@ -130,9 +130,21 @@ pub struct Session {
     pub admin: bool,
     /// The permissions that parsed successfully.
     pub permissions: Vec<Permission>,
+    /// Whether a provider's group, role or scope looks like a permission, but has no entry in `grants`.
+    pub has_unmapped_permission: bool,
 }
 
 impl Session {
+    /// What to append to the message of a denial. Usually empty.
+    #[must_use]
+    pub fn denial_advice(&self) -> &'static str {
+        if self.has_unmapped_permission {
+            "; a group, role or scope of the token looks like a permission, but needs an entry in auth.issuers.grants"
+        } else {
+            ""
+        }
+    }
+
     /// Whether `verb` is allowed on `name`: a topic, or an operator type for
     /// [`Verb::Execute`].
     #[must_use]

@@ -378,6 +378,7 @@ fn session(claims: ReadClaims, now: u64) -> Result<Session, TokenError> {
         issued_at,
         id: claims.jti.as_str().unwrap_or_default().to_owned(),
         aliases: Vec::new(),
+        has_unmapped_permission: false,
         admin: claims.role == ADMIN_ROLE,
         permissions: claims.permissions.iter().filter_map(|text| Permission::parse(text)).collect(),
     })

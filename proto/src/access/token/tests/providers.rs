@@ -187,6 +187,16 @@ fn only_the_configuration_grants_cluster_permissions() {
 }
 
 #[test]
+fn a_group_or_scope_that_looks_like_a_permission_grants_nothing() {
+    let provider = Provider::new("https://a.example", "k");
+    let claims = json!({"sub": "eve", "groups": ["admin:*"], "scope": "publish:*", "bus": {"permissions": ["read:a"]}});
+    let settings = json!({"tenant": "acme", "permission_claims": ["groups", "scope", "bus.permissions"]});
+    let session = verifier(&provider, settings).1.verify(&provider.sign(claims), NOW).unwrap();
+    assert!(session.is_read_only() && session.allows(Verb::Read, "a"), "{session:?}");
+    assert!(session.denial_advice().contains("auth.issuers.grants"));
+}
+
+#[test]
 fn keys_are_valid_for_a_day_after_being_fetched() {
     let provider = Provider::new("https://a.example", "old");
     let (_, verifier) = verifier(&provider, json!({"tenant": "acme"}));
