@@ -4,7 +4,7 @@
 //! | `auth.strict_permissions` | leasing and settling jobs requires |
 //! |---|---|
 //! | `true` | `subscribe` on the jobs topic and `publish` on the results topic |
-//! | `false` | `subscribe` on the jobs topic; subjects without `publish` on the results topic are logged |
+//! | `false` | `subscribe` on the jobs topic |
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,7 +16,7 @@ use arqon_spine_core::{
     replay_state::{copied_results, replay_spec},
 };
 
-/// Maximum number of subjects logged for relying on the non-strict rule.
+/// Maximum number of subjects that a warning is logged for.
 const LOGGED_COUNT_MAX: usize = 1_000;
 
 /// Checks that `session` is authorized for `request`.
@@ -87,20 +87,6 @@ impl LoggedSubjects {
             logged.len() < LOGGED_COUNT_MAX && logged.insert((session.tenant.clone(), session.subject.clone()));
         is_new.then_some(logged.len())
     }
-
-    fn log_once(&self, session: &Session, results: &str) {
-        let Some(count) = self.first_use(session) else { return };
-        tracing::warn!(
-            tenant = session.tenant,
-            subject = session.subject,
-            missing = format!("publish:{results}"),
-            "a subject leases jobs without permission to publish their results; auth.strict_permissions would \
-             deny this"
-        );
-        if count == LOGGED_COUNT_MAX {
-            tracing::warn!("{count} subjects rely on auth.strict_permissions being off; no more are logged");
-        }
-    }
 }
 
 /// Authorizes workers.
@@ -108,12 +94,11 @@ pub(crate) struct WorkerAccess {
     router: Arc<Router>,
     identity: Arc<Identity>,
     is_strict: bool,
-    logged: LoggedSubjects,
 }
 
 impl WorkerAccess {
     pub(super) fn new(router: Arc<Router>, identity: Arc<Identity>, is_strict: bool) -> Self {
-        Self { router, identity, is_strict, logged: LoggedSubjects::default() }
+        Self { router, identity, is_strict }
     }
 
     /// Checks that `session` may send `request`, which leases or settles jobs.
@@ -124,13 +109,9 @@ impl WorkerAccess {
         authorize(session, request)?;
         let jobs = self.router.topic(session, request.need().topic())?;
         let results = &jobs.config.results_topic;
-        if results.is_empty() || session.allows(Verb::Publish, results) {
-            return Ok(());
-        }
-        if self.is_strict {
+        if self.is_strict && !results.is_empty() && !session.allows(Verb::Publish, results) {
             return Err(denied(&jobs.config.name, results));
         }
-        self.logged.log_once(session, results);
         Ok(())
     }
 

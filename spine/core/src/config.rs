@@ -22,7 +22,7 @@
 //! control = "127.0.0.1:7705"
 //!
 //! [auth]
-//! strict_permissions = true             # workers need publish: on their results topic; false when absent
+//! strict_permissions = true             # workers need publish: on their results topic
 //! require_approval = false              # true: live jobs go only to approved operator versions
 //! audience = "arqonbus"
 //! [[auth.keys]]
@@ -258,8 +258,8 @@ pub struct Auth {
     #[serde(default = "audience_default")]
     pub audience: String,
     /// Requires a worker to have `publish:` on the results topic as well as `subscribe:` on the jobs topic. If off,
-    /// `subscribe:` is enough to lease jobs, and workers without `publish:` are logged. Default: `false`.
-    #[serde(default)]
+    /// `subscribe:` is enough to lease jobs and write their results. Default: `true`.
+    #[serde(default = "strict_permissions_default")]
     pub strict_permissions: bool,
     /// Gives live jobs only to workers whose token names an approved operator version exactly (`execute:TYPE@VERSION`).
     /// All nodes enforce it as long as any node has it. Default: `false`.
@@ -273,6 +273,10 @@ pub struct Auth {
     pub issuers: Vec<Issuer>,
 }
 
+fn strict_permissions_default() -> bool {
+    true
+}
+
 fn audience_default() -> String {
     AUDIENCE_DEFAULT.to_owned()
 }
@@ -281,7 +285,7 @@ impl Default for Auth {
     fn default() -> Self {
         Self {
             audience: audience_default(),
-            strict_permissions: false,
+            strict_permissions: strict_permissions_default(),
             require_approval: false,
             keys: Vec::new(),
             issuers: Vec::new(),
