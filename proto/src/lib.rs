@@ -81,7 +81,8 @@ pub use jobs::job::{
     EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, JOB_OPTIONS, JobOption, JobOptionSpec,
     LARGE_PAYLOAD_HEADER, NEEDS_HEADER, PRIORITY_HEADER, RESTORED_ID_PREFIX, RETRY_OF_HEADER, SCHEDULE_HEADER,
     SCHEDULE_TIME_HEADER, TTL_HEADER, is_in_canary_share, is_job_header, is_kept_by_retries, job_id_stamp, job_stamp,
-    job_stamp_of, key_hash, parse_retry_id, pin_of, previous_sweep_id, retried_run, retry_headers, share_of, submitter_of,
+    job_stamp_of, key_hash, parse_retry_id, pin_of, previous_sweep_id, retried_run, retry_headers, share_of,
+    submitter_of,
 };
 pub use jobs::join::JoinedJobs;
 pub use jobs::labels::{

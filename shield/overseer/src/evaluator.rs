@@ -106,7 +106,7 @@ fn compile(state: &PolicyState) -> Result<Policy, PolicyError> {
 }
 
 impl Evaluator {
-    /// Checks that the policy can be loaded.
+    /// Checks that the policy can be loaded, and has the data that it reads.
     ///
     /// # Errors
     /// A one-line reason, and whether the module or the engine is at fault.
@@ -116,7 +116,7 @@ impl Evaluator {
         if let Err(PolicyError::Engine(reason)) = &loaded {
             self.handle_failure(&cached, &state, reason);
         }
-        loaded.map(drop)
+        loaded?.require_data().map_err(|error| error.0)
     }
 
     /// Compiles a policy before its first batch, unless that would evict another.

@@ -23,6 +23,7 @@ mod batches;
 mod builtins;
 mod bundle;
 mod cpu_shares;
+mod data_use;
 mod decision;
 mod engine;
 mod evaluation;

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use wasmtime::Module;
 
 use crate::engine::{Limits, MemoryLimiter, classify, engine};
-use crate::{Evaluation, Event, Verdict, bundle::Bundle, decision, opa, transform};
+use crate::{Evaluation, Event, Verdict, bundle::Bundle, data_use, decision, opa, transform};
 
 /// Compilation takes a few seconds per megabyte.
 const MODULE_SIZE_MAX: usize = 4 << 20;
@@ -81,6 +81,8 @@ struct Inner {
     input: Input,
     limits: Limits,
     guest: Guest,
+    /// A rule that reads `data`, although the module came without its bundle.
+    rule_without_data: Option<String>,
 }
 
 /// The module's ABI.
@@ -96,6 +98,18 @@ impl Policy {
     /// The reason the module is unusable.
     pub fn new(module: &[u8], settings: &Settings) -> Result<Self, LoadError> {
         contain_panic(|| Inner::new(module, settings)).map(|inner| Self(Arc::new(inner))).map_err(LoadError)
+    }
+
+    /// Checks that a new policy has the `data` that its rules read. A `deny` would match nothing without it.
+    ///
+    /// # Errors
+    /// It is a bare module that needs its bundle.
+    pub fn require_data(&self) -> Result<(), LoadError> {
+        let Some(rule) = &self.0.rule_without_data else { return Ok(()) };
+        let reason = format!(
+            "rule {rule} reads `data`, which a bare module does not have; use the bundle (.tar.gz) that opa build wrote"
+        );
+        Err(LoadError(reason.into()))
     }
 
     /// SHA-256 of the module or the bundle, in hex.
@@ -224,6 +238,7 @@ impl Inner {
             return Err(hint.to_owned().into());
         }
         let is_reusable = opa::is_reusable(&module);
+        let rule_without_data = (module == bytes).then(|| data_use::rule_that_reads_data(&module)).flatten();
         let module = Module::new(engine()?, &module)
             .map_err(|error| classify(&error, || format!("the module is invalid: {error:#}")))?;
         let Settings { entrypoint, input, fuel, time_ms, memory_size } = settings.clone();
@@ -242,7 +257,7 @@ impl Inner {
                 .into());
         };
         let hash = hex::encode(digest(&SHA256, bytes));
-        Ok(Self { hash, input, limits, guest })
+        Ok(Self { hash, input, limits, guest, rule_without_data })
     }
 }
 

@@ -244,7 +244,8 @@ impl JobApi {
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         let partition = self.router.expected_partition(session, &request.topic, expected)?;
         if let Some(submitter) = partition.limited_to(session) {
-            let job = partition.describe_job(&wire::DescribeJob { offset: request.offset, ..Default::default() }).await?;
+            let job =
+                partition.describe_job(&wire::DescribeJob { offset: request.offset, ..Default::default() }).await?;
             if partition.is_foreign_job(job.offset, submitter).await? {
                 return Err(super::access::foreign_job(partition.topic()));
             }

@@ -182,7 +182,10 @@ async fn a_worker_of_one_group_settles_the_jobs_of_replays_only_as_an_operator()
 async fn a_client_that_may_only_publish_lists_and_cancels_only_its_own_jobs() {
     let cluster = queue(true).await;
     let token = |subject: &str, permissions: &[&str]| {
-        cluster.signer.mint(&arqon_proto::Claims { sub: subject.into(), ..cluster.claims("acme", permissions) }).unwrap()
+        cluster
+            .signer
+            .mint(&arqon_proto::Claims { sub: subject.into(), ..cluster.claims("acme", permissions) })
+            .unwrap()
     };
     let mut ada = cluster.connect(0, &token("ada", &["publish:a.jobs"])).await;
     let mut bob = cluster.connect(0, &token("bob", &["publish:a.jobs"])).await;

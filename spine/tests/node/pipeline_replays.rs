@@ -218,12 +218,16 @@ async fn a_journal_is_readable_only_with_the_results_of_every_queue() {
         ("live", r#""selection": {}"#, "read:bank.results"),
         ("set", r#""selection": null, "steps": {"bank.jobs": {"run": {}}}"#, "read:bank.replays.results"),
     ] {
-        let spec = wire::ReplaySpec { name: name.into(), pipeline: format!("{{{queues}, {rest}}}"), ..Default::default() };
+        let spec =
+            wire::ReplaySpec { name: name.into(), pipeline: format!("{{{queues}, {rest}}}"), ..Default::default() };
         let journal = driven.start_replay(spec).await.results;
         let cluster = &driven.cluster;
         let mut outsider = cluster.connect(0, &cluster.token("acme", &["read:a.*"])).await;
         let refusal = outsider.fetch(arqon_test_cluster::fetch_from(&journal, 0)).await.unwrap_err();
-        assert!(refusal.code() == wire::ErrorCode::AuthorizationDenied && refusal.message.contains(needed), "{refusal:?}");
+        assert!(
+            refusal.code() == wire::ErrorCode::AuthorizationDenied && refusal.message.contains(needed),
+            "{refusal:?}"
+        );
         let mut reader = cluster.connect(0, &cluster.token("acme", &["read:a.*", needed])).await;
         until("the journal is read", async || reader.fetch(arqon_test_cluster::fetch_from(&journal, 0)).await.is_ok())
             .await;

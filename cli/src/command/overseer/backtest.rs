@@ -91,6 +91,7 @@ async fn policies(args: &BacktestArgs) -> Result<Vec<(String, Policy)>, Failure>
         let settings =
             Settings { entrypoint: args.entrypoint.clone(), input: args.input.into(), ..Settings::default() };
         let policy = block_in_place(|| Policy::new(&module, &settings));
+        let policy = policy.and_then(|policy| policy.require_data().map(|()| policy));
         let policy = policy.map_err(|error| Failure::failed(error).at(file.display()))?;
         return Ok(vec![(file.display().to_string(), policy)]);
     }

@@ -40,10 +40,11 @@ pub fn check(args: &CheckArgs) -> Result<(), Failure> {
     let text = read(&args.file)?;
     let settings = Settings { entrypoint: args.entrypoint.clone(), input: args.input.into(), ..Settings::default() };
     let policy = fs::read(&args.policy).map_err(|error| error.to_string());
-    let policy = match policy.map(|module| Policy::new(&module, &settings)) {
-        Ok(Err(error)) if error.is_engine_failure() => return Err(Failure::failed(error)),
-        loaded => loaded.and_then(|loaded| loaded.map_err(|unusable| unusable.to_string())),
-    };
+    let policy =
+        match policy.map(|module| Policy::new(&module, &settings).and_then(|it| it.require_data().map(|()| it))) {
+            Ok(Err(error)) if error.is_engine_failure() => return Err(Failure::failed(error)),
+            loaded => loaded.and_then(|loaded| loaded.map_err(|unusable| unusable.to_string())),
+        };
     let mut counts = [0_usize; 4];
     let mut payload_count = 0_usize;
     for line in lines(&text) {
