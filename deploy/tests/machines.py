@@ -33,11 +33,13 @@ STAND_INS = {
             unit=$1
             file=/usr/lib/systemd/system/$(echo "$unit" | sed 's/@.*/@/').service
             value() { sed -n "s/%i/${unit#*@}/g; s/^$1=//p" "$file"; }
-            for required in $(value Requires); do start "${required%.service}"; done
+            for required in $(value Requires); do start "${required%.service}" || exit; done
+            if [ "$(value Type)" = oneshot ]; then $(value ExecStart); exit; fi
             user=$(value User)
             [ -z "$(value DynamicUser)" ] || user=61184
-            groups=$(echo $user $(value SupplementaryGroups) | tr ' ' ,)
-            as_user="setpriv --reuid $user --regid $user --groups $groups --no-new-privs env -i PATH=$PATH"
+            group=$(value Group)
+            groups=$(echo ${group:=$user} $(value SupplementaryGroups) | tr ' ' ,)
+            as_user="setpriv --reuid $user --regid $group --groups $groups --no-new-privs env -i PATH=$PATH"
             for name in $(value RuntimeDirectory); do install -d -m 700 -o "$user" "/run/$name"; done
             [ -z "$(value ExecStartPre)" ] || $as_user $(value ExecStartPre)
             bind=$(value BindReadOnlyPaths | grep -v ^- | tr : ' ') # without optional paths

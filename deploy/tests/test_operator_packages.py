@@ -109,8 +109,19 @@ def test_the_unit_starts_from_its_sample_and_serves_health_and_metrics(host, pro
     assert "arqon_operator_" in host(f"curl -fsS http://{address}/metrics")
     pid = host(f"cat /run/arqonbus-{program}@{name}.pid").strip()
     groups = host(f"ps -o supgrp:200= -p {pid}").strip().split(",")
-    assert set(groups) == {"arqonbus-operator", *DEVICE_GROUPS.get(program, [])}
+    assert set(groups) == {f"arqon-{name}", *DEVICE_GROUPS.get(program, [])}
     host(f"kill {pid}; while kill -0 {pid}; do sleep 0.1; done")
+
+
+def test_an_operator_reads_only_the_files_that_its_configuration_names(host):
+    for name, other in ("left", "right"), ("right", "left"):
+        config = f'ca_file = "ca.pem"\ntoken_file = "{name}.token"  # not "{other}.token"'
+        host(f"""{write(f"{name}.toml", config)}
+            cp admin.token {name}.token; install -m 640 -g arqonbus-operator {name}.toml {name}.token {CONFIGS}""")
+    host("systemctl enable --now arqonbus-operator-files@left arqonbus-operator-files@right")
+    as_left = "setpriv --reuid arqonbus-operator --regid arqon-left --clear-groups"
+    readable = host(f"cd {CONFIGS}; {as_left} find ca.pem admin.token left.* right.* -readable")
+    assert readable.split() == ["ca.pem", "left.token", "left.toml"]
 
 
 def test_a_picture_goes_through_the_shim_of_the_tunnel(host):
