@@ -22,6 +22,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     Replica,
+    jobs::job_stamps::read_job_stamp,
     log::records::read_record,
     metrics::add,
     queue::{
@@ -110,10 +111,12 @@ impl DeadLetterWriter<'_> {
             samples::record(replay, job.offset)
                 .or_else(|| self.replica.fed_jobs.record(replay.state.number, job.offset))
         });
-        let record = match in_memory {
-            Some(record) => record,
-            None => read_record(self.replica, job.offset).await?,
+        // The state forgets where a job came from once all groups have settled it, but a later group can still get it.
+        let (record, origin) = match in_memory {
+            Some(record) => (record, None),
+            None => (read_record(self.replica, job.offset).await?, read_job_stamp(self.replica, job.offset).await?.origin),
         };
+        let first = origin.map(|origin| origin.first);
         let end = self.end_of(job);
         let (outcome, reason) = match end {
             Some(end) => match end.kind() {
@@ -121,7 +124,7 @@ impl DeadLetterWriter<'_> {
                     if ends::has_result(self.replica, job.offset).await? {
                         return Ok(Finalized::Ended);
                     }
-                    self.write_dead_letter(job, &record, &end.reason).await?;
+                    self.write_dead_letter(job, first, &record, &end.reason).await?;
                     (Outcome::DeadLettered, format!("DEAD_LETTERED: {}", end.reason))
                 }
                 JobEndKind::Expired => (Outcome::Expired, format!("EXPIRED: {}", end.reason)),
@@ -138,7 +141,7 @@ impl DeadLetterWriter<'_> {
             None => {
                 let reason = self.reason(job);
                 if replay.is_none() {
-                    self.write_dead_letter(job, &record, &reason).await?;
+                    self.write_dead_letter(job, first, &record, &reason).await?;
                 }
                 (Outcome::DeadLettered, format!("DEAD_LETTERED: {reason}"))
             }
@@ -151,7 +154,7 @@ impl DeadLetterWriter<'_> {
             self.count_withdrawn(outcome);
             outcome == Outcome::Cancelled
         } else {
-            self.write(job, (results_topic, replay_id), &self.result_record(job, &record, &reason), outcome).await?
+            self.write(job, first, (results_topic, replay_id), &self.result_record(job, &record, &reason), outcome).await?
         };
         if outcome == Outcome::DeadLettered && replay.is_none() {
             add(&self.replica.metrics.dead_count, 1);
@@ -159,10 +162,10 @@ impl DeadLetterWriter<'_> {
         Ok(if is_cancelled { Finalized::Cancelled } else { Finalized::Ended })
     }
 
-    async fn write_dead_letter(&self, job: &EndedJob, record: &Record, reason: &str) -> Result<(), Error> {
+    async fn write_dead_letter(&self, job: &EndedJob, first: Option<u64>, record: &Record, reason: &str) -> Result<(), Error> {
         let dead_topic = format!("{}.dead", self.replica.topic.name);
         let dead_letter = self.dead_record(job, record, reason);
-        self.write(job, (&dead_topic, ""), &dead_letter, Outcome::Unspecified).await?;
+        self.write(job, first, (&dead_topic, ""), &dead_letter, Outcome::Unspecified).await?;
         Ok(())
     }
 
@@ -253,23 +256,23 @@ impl DeadLetterWriter<'_> {
     }
 
     /// Writes the result or the dead letter of a job. Returns whether the stored record, which may be an earlier one,
-    /// cancels it.
+    /// cancels it. `first` is the original offset of a job that was appended again.
     async fn write(
         &self,
         job: &EndedJob,
+        first: Option<u64>,
         (topic, replay_id): (&str, &str),
         record: &Record,
         outcome: Outcome,
     ) -> Result<bool, Error> {
         let cancels = outcome == Outcome::Cancelled;
-        let (floor, started, first, operator) = {
+        let (floor, started, operator) = {
             let shared = self.replica.machine.lock();
             let queue = shared.state.queue(&job.group);
             let pending = queue.and_then(|queue| queue.pending().get(&job.offset));
             let started = pending.map(|pending| pending.started());
             let operator = pending.map(|pending| pending.operator.to_string()).unwrap_or_default();
-            let first = shared.state.jobs().original_offset(job.offset);
-            (queue.map_or(0, |queue| queue.floor()), started.unwrap_or(job.attempt), first, operator)
+            (queue.map_or(0, |queue| queue.floor()), started.unwrap_or(job.attempt), operator)
         };
         let mut claims = claims(self.replica, &job.group, floor, job.offset, started, topic.to_owned());
         if let Some(replay) = self.replay_of(&job.group) {
