@@ -1,7 +1,8 @@
 //! The handle to a local replica: it creates the parts, and forwards calls to them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use antidote::Mutex;
 use arqon_proto::{Batch, GroupId, LARGE_PAYLOAD_LABEL, Offset, PartitionId, Session, TopicClass, labels_in, wire};
 use arqon_raft::{Group, GroupSpec, Host, OpenError};
 use arqon_spine_core::{
@@ -176,7 +177,7 @@ impl Partition {
     /// running until the host closes it.
     pub async fn shutdown(&self) {
         self.parts.closing.send_replace(true);
-        let tasks = std::mem::take(&mut *self.parts.tasks.lock().expect("nothing panics while holding the list"));
+        let tasks = std::mem::take(&mut *self.parts.tasks.lock());
         for task in tasks {
             // A task that panicked has already reported it.
             let _ = task.await;

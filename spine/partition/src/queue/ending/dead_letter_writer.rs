@@ -114,7 +114,9 @@ impl DeadLetterWriter<'_> {
         // The state forgets where a job came from once all groups have settled it, but a later group can still get it.
         let (record, origin) = match in_memory {
             Some(record) => (record, None),
-            None => (read_record(self.replica, job.offset).await?, read_job_stamp(self.replica, job.offset).await?.origin),
+            None => {
+                (read_record(self.replica, job.offset).await?, read_job_stamp(self.replica, job.offset).await?.origin)
+            }
         };
         let first = origin.map(|origin| origin.first);
         let end = self.end_of(job);
@@ -154,7 +156,8 @@ impl DeadLetterWriter<'_> {
             self.count_withdrawn(outcome);
             outcome == Outcome::Cancelled
         } else {
-            self.write(job, first, (results_topic, replay_id), &self.result_record(job, &record, &reason), outcome).await?
+            self.write(job, first, (results_topic, replay_id), &self.result_record(job, &record, &reason), outcome)
+                .await?
         };
         if outcome == Outcome::DeadLettered && replay.is_none() {
             add(&self.replica.metrics.dead_count, 1);
@@ -162,7 +165,13 @@ impl DeadLetterWriter<'_> {
         Ok(if is_cancelled { Finalized::Cancelled } else { Finalized::Ended })
     }
 
-    async fn write_dead_letter(&self, job: &EndedJob, first: Option<u64>, record: &Record, reason: &str) -> Result<(), Error> {
+    async fn write_dead_letter(
+        &self,
+        job: &EndedJob,
+        first: Option<u64>,
+        record: &Record,
+        reason: &str,
+    ) -> Result<(), Error> {
         let dead_topic = format!("{}.dead", self.replica.topic.name);
         let dead_letter = self.dead_record(job, record, reason);
         self.write(job, first, (&dead_topic, ""), &dead_letter, Outcome::Unspecified).await?;
