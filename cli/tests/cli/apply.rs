@@ -216,6 +216,31 @@ fn an_export_recreates_the_tenant_on_an_empty_cluster() {
 }
 
 #[test]
+fn a_binding_lists_its_policies_and_may_override() {
+    let site = Site::start();
+    let policy = |name| ("Policy", name, "{module: storage.wasm, input: payload}");
+    let declare = |spec| site.declare(&[policy("a"), policy("b"), ("PolicyBinding", "e", spec)]);
+    let bound = || {
+        let listed: serde_json::Value =
+            serde_json::from_str(&succeed(&mut site.arqon("overseer list --json"), b"")).unwrap();
+        listed["bindings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| json!([it["policy"], it["override"]]))
+            .collect::<Vec<_>>()
+    };
+    declare("{policy: 'b, a', override: true}");
+    site.apply("");
+    assert_eq!(bound(), [json!(["b", true]), json!(["a", true])]);
+    succeed(&mut site.arqon("export out"), b"");
+    assert!(succeed(&mut site.arqon("apply -f out --prune"), b"").ends_with("no changes\n"));
+    declare("{policy: a}");
+    assert_eq!(steps(&site.apply("")), ["change binding e"]);
+    assert_eq!(bound(), [json!(["a", false])]);
+}
+
+#[test]
 fn changes_are_ordered_and_only_prune_deletes() {
     let site = Site::start();
     let policy = |name| ("Policy", name, "{module: storage.wasm, input: payload}");

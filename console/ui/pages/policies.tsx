@@ -142,12 +142,15 @@ export function Policies(): JSX.Element {
                   title: "Topics",
                   kind: "fill",
                   cell: ({ name }) => {
-                    const own = bindings.filter((binding) => binding.policy === name);
+                    const own = bindings.filter((binding) =>
+                      [binding.policy, ...binding.later_policies].includes(name),
+                    );
                     return own.length > 0 ? (
                       <span class="row">
-                        {own.map(({ pattern, shadow }) => (
+                        {own.map(({ pattern, shadow, mode }) => (
                           <span>
-                            <code>{pattern}</code> <Badge state={shadow ? "shadow" : "enforced"} />
+                            <code>{pattern}</code> <Badge state={shadow ? "shadow" : "enforced"} />{" "}
+                            {mode !== "BINDING_MODE_ADD" && pattern !== "*" && <Badge state="override" />}
                           </span>
                         ))}
                       </span>
