@@ -67,12 +67,13 @@ fn instance_of(operator_id: &str) -> String {
 /// (token, permissions). Unreachable servers are an error only at startup.
 pub async fn run<O: Operator>(
     client: &Client,
-    registration: wire::OperatorRegistration,
+    mut registration: wire::OperatorRegistration,
     options: RunOptions,
     operator: O,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    run_in_group(client, registration, options, true, operator, shutdown).await
+    let queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, operator.replays(), operator.replay_safe())?;
+    run_on(SdkBus::new(client), queue, registration, options, operator, shutdown).await
 }
 
 /// Like [`run`], for an operator that processes jobs in batches. [`RunOptions::parallelism`] counts batches.
@@ -98,48 +99,14 @@ pub async fn run_batches<O: BatchOperator>(
 /// As [`run`]. Whether the queue must be exclusive is for the caller to check, since a rig may also take jobs that do not fire.
 pub async fn run_rig<R: Rig>(
     client: &Client,
-    registration: wire::OperatorRegistration,
-    options: RunOptions,
-    rig: R,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), Error> {
-    run_rig_in_group(client, registration, options, true, rig, shutdown).await
-}
-
-/// Like [`run_in_group`], for a rig.
-pub(crate) async fn run_rig_in_group<R: Rig>(
-    client: &Client,
     mut registration: wire::OperatorRegistration,
     options: RunOptions,
-    is_group_named: bool,
     rig: R,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let mut queue =
+    let queue =
         SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays(), rig.replay_safe())?;
-    queue.is_group_named = is_group_named;
     client.watch_stops(&options.jobs_topic, &registration.operator_id, &registration.instance).await?;
     let _hook = queue.set_silence_hook(rig.silence_hook()).await?;
     run_on(SdkBus::new(client), queue, registration, options, RigHandler(rig), shutdown).await
-}
-
-/// Like [`run`]. Unless `is_group_named` is set, warns if the queue already has another group.
-pub(crate) async fn run_in_group<O: Operator>(
-    client: &Client,
-    mut registration: wire::OperatorRegistration,
-    options: RunOptions,
-    is_group_named: bool,
-    operator: O,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), Error> {
-    let mut queue = SdkQueue::new(
-        client,
-        &mut registration,
-        &options,
-        Batching::SINGLE,
-        operator.replays(),
-        operator.replay_safe(),
-    )?;
-    queue.is_group_named = is_group_named;
-    run_on(SdkBus::new(client), queue, registration, options, operator, shutdown).await
 }

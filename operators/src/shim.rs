@@ -28,7 +28,7 @@ use crate::{
     Error, ExtraKeys, Metrics, RigKeys,
     admin::Admin,
     check_registration,
-    framework::{run_in_group, run_rig_in_group},
+    framework,
 };
 use operator::{ShimOperator, Worker};
 use rig::ShimRig;
@@ -127,16 +127,15 @@ impl<W: Worker> Shim<W> {
             if !queue.queue.is_some_and(|settings| settings.large_payloads) {
                 self.operator.worker.limit_responses(limits::PAYLOAD_SIZE_MAX);
             }
-            let is_group_named = config.group.is_some();
             if !queue.exclusive {
                 self.rig.check_unset(&config.jobs_topic)?;
-                return run_in_group(&client, registration, options, is_group_named, self.operator, shutdown).await;
+                return framework::run(&client, registration, options, self.operator, shutdown).await;
             }
             self.operator.worker.set_exclusive()?;
             // Readiness is then checked after each job, and not during it.
             options.parallelism = 1;
             let rig = ShimRig::new(self.operator, config, &self.rig);
-            run_rig_in_group(&client, registration, options, is_group_named, rig, shutdown).await
+            framework::run_rig(&client, registration, options, rig, shutdown).await
         };
         let mut work = pin!(work);
         let Some(admin) = self.admin else { return work.await };

@@ -24,7 +24,6 @@ mod replay_safety;
 pub(crate) mod reporter;
 mod result_queue;
 mod result_writer;
-mod second_group;
 mod settlement;
 mod shared;
 pub(crate) mod slots;
@@ -58,7 +57,6 @@ use self::{
     poller::Poller,
     reporter::Destination,
     result_writer::ResultWriter,
-    second_group::{DEFAULT_GROUP, SecondGroup},
     settlement::{SettleRequest, Settlement, settle},
     shared::Shared,
     slots::Slots,
@@ -98,7 +96,6 @@ pub struct Worker {
     withheld_since: Option<Instant>,
     /// Since when the first job of the next batch has been waiting for others.
     lingering_since: Option<Instant>,
-    is_group_named: bool,
     slots: Slots,
     /// Set if it leases only on request.
     turns: Option<Turns>,
@@ -157,7 +154,6 @@ impl Worker {
             settlements,
             results: Arc::default(),
             isolation: Arc::new(Isolation::new(router.suspect_slot.clone())),
-            second_group: SecondGroup::new(&queue.topic, &queue.group),
             idle_limits: Default::default(),
             watched,
             reports: Arc::new(Destination { router: router.clone(), queue: queue.clone(), runtime: Handle::current() }),
@@ -180,7 +176,6 @@ impl Worker {
         tokio::spawn(renew(router, queue, Arc::downgrade(&shared.leases), options.lease, renewal_pause));
         let (stop, stopped) = watch::channel(false);
         let isolation_timeout = Some(options.lease);
-        let is_group_named = options.group != DEFAULT_GROUP;
         let (turns, gate) = turn_size.map(turns::channel).unzip();
         let poller = Poller::new(shared.clone(), description, slots.clone(), sender, registration.is_some(), gate);
         tokio::spawn(poller.run(stopped));
@@ -196,7 +191,6 @@ impl Worker {
             isolation_timeout,
             withheld_since: None,
             lingering_since: None,
-            is_group_named,
             slots,
             turns,
             stop,
@@ -228,12 +222,6 @@ impl Worker {
     pub fn check_operator_limits(&self, max_runs: u64, max_energy_joules: f64) {
         let is_exclusive = self.shared.gateway.is_some();
         self.shared.idle_limits.declare(&self.shared.queue.topic, is_exclusive, max_runs, max_energy_joules);
-    }
-
-    /// States whether the user chose the group. If not, and the queue already has another group, the worker logs a warning
-    /// that every job will run twice. By default, any group other than `default` counts as chosen.
-    pub fn set_group_named(&mut self, is_named: bool) {
-        self.is_group_named = is_named;
     }
 
     /// Removes the timeout on isolating crash suspects.
@@ -527,7 +515,6 @@ impl Worker {
             if let Some(error) = &self.failed {
                 return Err(error.clone());
             }
-            self.shared.second_group.set_named(self.is_group_named);
             let awaited = Awaited::new(&self.shared.leases);
             if let Some(turns) = &self.turns
                 && self.shared.download_count.load(Ordering::SeqCst) == 0

@@ -1,6 +1,7 @@
 //! `arqon group`: manages worker and consumer groups, and shows their progress.
 
 mod consumers;
+mod create;
 mod delete;
 mod describe;
 mod list;
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use arqon_proto::{TopicClass, wire};
 use serde_json::{Value, json};
 
+use self::create::CreateArgs;
 use self::delete::DeleteArgs;
 use self::describe::DescribeArgs;
 use self::list::ListArgs;
@@ -27,6 +29,10 @@ pub enum GroupCommand {
     /// Show a group's progress in each partition
     #[command(after_help = "Example: arqon group describe demo.jobs render")]
     Describe(DescribeArgs),
+    /// Add a worker group to a queue, so that each job also runs there
+    #[command(after_help = "Example: arqon group create demo.jobs audit\n\n\
+        Without this command, the workers of a new group wait while another group has workers.")]
+    Create(CreateArgs),
     /// Reset the offsets of a consumer group
     #[command(after_help = "Examples:\n  arqon group reset demo.events billing --to earliest\n  \
         arqon group reset demo.events billing --to 1500 --partition 2\n\n\
@@ -34,8 +40,7 @@ pub enum GroupCommand {
     Reset(ResetArgs),
     /// Delete a group and its offsets, and release its retention hold
     #[command(after_help = "Example: arqon group delete demo.jobs render\n\n\
-        Stop the group's workers or consumers first. One that keeps running re-creates the group, which\n\
-        starts over: workers begin at the oldest retained job.")]
+        Stop the group's workers or consumers first. One that keeps running re-creates the group.")]
     Delete(DeleteArgs),
 }
 
@@ -86,6 +91,7 @@ pub async fn group(command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List(args) => list::list(args).await,
         GroupCommand::Describe(args) => describe::describe(args).await,
+        GroupCommand::Create(args) => create::create(args).await,
         GroupCommand::Reset(args) => reset::reset(args).await,
         GroupCommand::Delete(args) => delete::delete(args).await,
     }

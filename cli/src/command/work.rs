@@ -279,7 +279,6 @@ async fn worker(
     };
     let mut worker = client.replay_worker(&args.topic, options, operator::replays(args)).await?;
     worker.set_labels(args.labels.iter().chain(&args.hardware_profile).cloned().collect())?;
-    worker.set_group_named(true);
     worker.isolate_without_timeout();
     Ok((worker, hook))
 }
@@ -383,7 +382,7 @@ impl TaskSource<Vec<Outcome>, Failure> for Run {
                 is_empty = self.idle.wait_empty(&self.client, args, self.partition_count), if may_end => {
                     match worker.approval().refusal() {
                         Some(reason) => return Err(Failure::failed(format!("NOT_APPROVED: {reason}"))),
-                        None if is_empty => break None,
+                        None if is_empty && !worker.admission().is_group_waiting() => break None,
                         None => self.idle.ended(None),
                     }
                 }

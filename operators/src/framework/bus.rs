@@ -135,7 +135,6 @@ pub(crate) struct SdkQueue {
     topic: String,
     options: WorkerOptions,
     batching: Batching,
-    pub(super) is_group_named: bool,
     replays: Replays,
     metrics: Metrics,
     limits: wire::ResourceLimits,
@@ -172,7 +171,6 @@ impl SdkQueue {
             topic: options.jobs_topic.clone(),
             options: worker,
             batching,
-            is_group_named: true,
             replays,
             metrics: options.metrics.clone(),
             limits: registration.resource_limits.unwrap_or_default(),
@@ -196,7 +194,6 @@ impl SdkQueue {
                 worker
             }
         };
-        worker.set_group_named(self.is_group_named);
         worker.isolate_without_timeout();
         Ok(self.worker.insert(worker))
     }

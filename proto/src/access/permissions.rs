@@ -120,6 +120,7 @@ needs! {
     AlterTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     CompactTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     TrimTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
+    CreateGroupRequest(request) => Need::Group(Verb::Admin, &request.topic, &request.group),
     DeleteGroupRequest(request) => Need::Group(Verb::Admin, &request.topic, &request.group),
     ListConsumerGroupsRequest(request) => Need::AnyOfTopic(&request.topic),
     ResetConsumerGroupRequest(request) => Need::Group(Verb::Admin, &request.topic, &request.group),

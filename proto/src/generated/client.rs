@@ -1611,8 +1611,8 @@ pub struct Leased {
     pub queue_id: u64,
     #[prost(message, optional, tag = "5")]
     pub replay: ::core::option::Option<ReplayLease>,
-    #[prost(string, repeated, tag = "6")]
-    pub other_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "20")]
+    pub group_wait: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub not_approved: ::prost::alloc::string::String,
     #[prost(string, tag = "8")]

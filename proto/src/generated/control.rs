@@ -1126,6 +1126,15 @@ pub struct QueuePass {
     pub queue_id: u64,
     #[prost(message, optional, tag = "4")]
     pub skips: ::core::option::Option<ReplaySkips>,
+    #[prost(message, optional, tag = "5")]
+    pub ended: ::core::option::Option<OffsetSet>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetSet {
+    #[prost(uint64, tag = "1")]
+    pub floor: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub above: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OrderedJob {
@@ -1317,6 +1326,8 @@ pub struct PartitionState {
     pub archive: ::core::option::Option<ArchiveState>,
     #[prost(message, optional, tag = "17")]
     pub rig_history: ::core::option::Option<RigHistory>,
+    #[prost(message, optional, tag = "60")]
+    pub ended_jobs: ::core::option::Option<OffsetSet>,
     #[prost(uint32, tag = "30")]
     pub partition_count_min: u32,
     #[prost(uint64, tag = "31")]
@@ -3993,6 +4004,20 @@ pub struct TrimmedPartition {
     pub log_start: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateGroupRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub all_jobs: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateGroupResponse {
+    #[prost(uint32, tag = "1")]
+    pub partition_count: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteGroupRequest {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
@@ -4044,6 +4069,8 @@ pub struct PartitionStatus {
     pub size: u64,
     #[prost(message, repeated, tag = "9")]
     pub holders: ::prost::alloc::vec::Vec<RetentionHolder>,
+    #[prost(string, repeated, tag = "100")]
+    pub working_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "10")]
     pub refuses: ::prost::alloc::string::String,
     #[prost(uint64, tag = "11")]
@@ -4834,6 +4861,30 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "CompactTopic"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn create_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/CreateGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "CreateGroup"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn delete_group(
@@ -6294,6 +6345,13 @@ pub mod control_server {
             tonic::Response<super::CompactTopicResponse>,
             tonic::Status,
         >;
+        async fn create_group(
+            &self,
+            request: tonic::Request<super::CreateGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateGroupResponse>,
+            tonic::Status,
+        >;
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
@@ -7134,6 +7192,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompactTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/CreateGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateGroupSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CreateGroupRequest>
+                    for CreateGroupSvc<T> {
+                        type Response = super::CreateGroupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateGroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::create_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateGroupSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10430,6 +10533,8 @@ pub struct AddGroupRequest {
     pub group: u64,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub all_jobs: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenJobsAnswer {
@@ -10519,6 +10624,8 @@ pub struct FindResultsRequest {
     pub for_steps: bool,
     #[prost(uint64, repeated, tag = "16")]
     pub moved_jobs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "30")]
+    pub only_answered: bool,
     #[prost(bool, tag = "17")]
     pub with_handovers: bool,
     #[prost(uint64, tag = "18")]
@@ -10551,6 +10658,8 @@ pub struct FoundResults {
     pub contested: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, tag = "5")]
     pub job_end: u64,
+    #[prost(message, optional, tag = "30")]
+    pub answered: ::core::option::Option<OffsetSet>,
     #[prost(bool, tag = "6")]
     pub of_worker_group: bool,
     #[prost(message, repeated, tag = "7")]

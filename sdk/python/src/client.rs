@@ -314,7 +314,6 @@ impl Client {
             _ => return Err(error::invalid("replays", "must be \"no\", \"also\" or \"only\"")),
         };
         let mut options = WorkerOptions { operator_id, parallelism, replay_safe, ..Default::default() };
-        let is_group_named = group.is_some();
         options.group = group.or(default_group).unwrap_or(options.group);
         if let Some(seconds) = lease {
             options.lease = seconds_of("lease", seconds)?;
@@ -331,7 +330,6 @@ impl Client {
             worker.set_labels(labels)?;
             let (max_runs, max_energy_joules) = operator_limits;
             worker.check_operator_limits(max_runs, max_energy_joules);
-            worker.set_group_named(is_group_named);
             if keeps_slots {
                 worker.isolate_without_timeout();
             }

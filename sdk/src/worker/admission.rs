@@ -1,6 +1,9 @@
-//! Logs which live jobs a worker gets because of its version.
+//! Logs which live jobs a worker gets because of its version and its group.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use antidote::Mutex;
 use arqon_proto::wire::{self, LiveJobs};
@@ -17,6 +20,8 @@ pub struct Admission {
 struct State {
     by_partition: BTreeMap<u32, LiveJobs>,
     current: LiveJobs,
+    /// The partitions in which the group waits to be created.
+    waiting: BTreeSet<u32>,
 }
 
 impl Admission {
@@ -30,7 +35,25 @@ impl Admission {
         self.state.lock().current
     }
 
+    /// Whether the worker's group is new, and waits because another group has workers.
+    #[must_use]
+    pub fn is_group_waiting(&self) -> bool {
+        !self.state.lock().waiting.is_empty()
+    }
+
+    fn update_group(&self, topic: &str, partition: u32, reason: &str) {
+        let waiting = &mut self.state.lock().waiting;
+        if reason.is_empty() {
+            if waiting.remove(&partition) && waiting.is_empty() {
+                tracing::info!("this worker's group no longer waits for {topic}");
+            }
+        } else if waiting.insert(partition) && waiting.len() == 1 {
+            tracing::warn!("no live jobs from {topic}: {reason}");
+        }
+    }
+
     pub(super) fn update(&self, topic: &str, partition: u32, response: &wire::Leased) {
+        self.update_group(topic, partition, &response.group_wait);
         let reported = response.live_jobs();
         let reason = &response.live_jobs_reason;
         let change = self.state.lock().record(partition, reported);

@@ -25,12 +25,8 @@ impl Shared {
     pub(super) fn deliver(self: &Arc<Self>, partition: u32, slot_count: usize, response: (wire::Leased, Bytes)) {
         self.admission.update(&self.topic, partition, &response.0);
         let can_complete = response.0.can_complete;
-        let (wire::Leased { leases: mut granted, queue_id, replay, other_groups, default_schema, .. }, payload) =
+        let (wire::Leased { leases: mut granted, queue_id, replay, default_schema, .. }, payload) =
             response;
-        // The groups of an exclusive queue share its jobs.
-        if self.gateway.is_none() {
-            self.second_group.report(&other_groups);
-        }
         if granted.is_empty() {
             return self.slots.add_permits(slot_count);
         }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use arqon_proto::{LARGE_PAYLOAD_LABEL, limits as wire_limits, wire};
 use uuid::Uuid;
 
-use super::second_group::DEFAULT_GROUP;
 use crate::{
     error::{Error, invalid_name},
     limits,
@@ -14,7 +13,8 @@ use crate::{
 /// How a [`crate::Worker`] takes jobs.
 #[derive(Clone, Debug)]
 pub struct WorkerOptions {
-    /// The queue group. Every group receives every job; within a group, each job goes to one worker.
+    /// The queue group. Every group receives every job; within a group, each job goes to one worker. A new group
+    /// skips the jobs that have ended, and waits while another group has workers, until `arqon group create` adds it.
     pub group: String,
     /// Names this worker in leases.
     pub worker: String,
@@ -51,7 +51,7 @@ impl Default for WorkerOptions {
     /// of 1 s, not replay-safe.
     fn default() -> Self {
         Self {
-            group: DEFAULT_GROUP.to_owned(),
+            group: "default".to_owned(),
             worker: format!("worker-{}", Uuid::new_v4().simple()),
             operator_id: None,
             parallelism: 4,

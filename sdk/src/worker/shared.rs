@@ -21,7 +21,6 @@ use super::{
     options::{Replays, WorkerOptions},
     reporter::Destination,
     result_queue::ResultQueue,
-    second_group::SecondGroup,
     settlement::{SettleRequest, Settlement},
 };
 use crate::{error::Error, session::Session, silence::Silencer};
@@ -50,7 +49,6 @@ pub(crate) struct Shared {
     /// Set for an exclusive queue.
     pub(super) gateway: Option<Arc<Gateway>>,
     pub(super) idle_limits: IdleLimits,
-    pub(super) second_group: SecondGroup,
     /// Queue partitions to watch for cancellations.
     pub(super) watched: mpsc::UnboundedSender<QueuePartition>,
     pub(super) reports: Arc<Destination>,

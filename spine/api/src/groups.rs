@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{CONSUMER_TOPIC, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, wire};
+use arqon_proto::{CONSUMER_TOPIC, Feature, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, wire};
 use arqon_spine_cluster::routing::{
     PARTITION_COUNT_MAX, Router, coordinator,
-    leader_requests::{ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
+    leader_requests::{AddGroup, ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
     placement,
     statuses::PartitionStatuses,
 };
@@ -146,6 +146,35 @@ impl GroupApi {
         let partitions = resets.iter().map(set).collect();
         self.change_consumers(&consumers, topic, &request.group, resets, false).await?;
         Ok(wire::ResetConsumerGroupResponse { partitions })
+    }
+
+    /// Creates a worker group in all partitions of a jobs topic. Returns the number of partitions that lacked it.
+    ///
+    /// # Errors
+    /// As [`arqon_spine_partition::Partition::add_group`]; TARGET_NOT_FOUND; UPGRADE_UNFINISHED. Safe to retry.
+    pub async fn create(
+        &self,
+        session: &Session,
+        request: wire::CreateGroupRequest,
+    ) -> Result<wire::CreateGroupResponse, Error> {
+        authorize(session, &request)?;
+        let wire::CreateGroupRequest { topic: name, group, all_jobs } = request;
+        check_tenant("group", &group)?;
+        let topic = self.router.current_topic(&session.tenant, &name)?;
+        if topic.config.class != TopicClass::Jobs.name() {
+            return Err(invalid("topic", format!("{name} is not a queue; a consumer group starts with its first member")));
+        }
+        self.router.metadata.published().state.require_feature(Feature::NewGroups)?;
+        let (topic, group) = (&topic, &group);
+        let calls = (0..topic.partitions.len()).map(|partition| async move {
+            let placement = &topic.partitions[partition];
+            let request = wire::AddGroupRequest { group: placement.group, name: group.clone(), all_jobs };
+            self.router.call_at_leader::<AddGroup>(placement, &request).await
+        });
+        let are_new: Vec<bool> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;
+        // The other groups must not skip the jobs that this one finishes in partitions where they never had any.
+        self.statuses.spread_groups(topic).await;
+        Ok(wire::CreateGroupResponse { partition_count: are_new.into_iter().filter(|is_new| *is_new).count() as u32 })
     }
 
     /// Deletes a worker group from all partitions of a jobs topic, or a consumer group. Returns the number of

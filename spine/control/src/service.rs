@@ -234,6 +234,7 @@ service! {
         alter_topic(AlterTopicRequest) -> TopicDescription = topics.alter.await;
         compact_topic(CompactTopicRequest) -> CompactTopicResponse = topics.compact.await;
         trim_topic(TrimTopicRequest) -> TrimTopicResponse = topics.trim.await;
+        create_group(CreateGroupRequest) -> CreateGroupResponse = groups.create.await;
         delete_group(DeleteGroupRequest) -> DeleteGroupResponse = groups.delete.await;
         list_consumer_groups(ListConsumerGroupsRequest) -> ListConsumerGroupsResponse = groups.list_consumer_groups.await;
         reset_consumer_group(ResetConsumerGroupRequest) -> ResetConsumerGroupResponse = groups.reset_consumer_group.await;

@@ -112,7 +112,7 @@ fn depths(replica: &Replica, retained: &Range<u64>) -> Vec<QueueDepth> {
     if replica.class != TopicClass::Jobs {
         return Vec::new();
     }
-    replica.depths.measure(&replica.machine, retained, replica.attempts_max())
+    replica.depths.measure(&replica.machine, retained, replica.attempts_max(), replica.guards_new_groups())
 }
 
 /// Raises each age to that of the group's oldest undelivered job. A scheduled job is rewritten when it is due, so the

@@ -63,6 +63,7 @@ impl Depths {
         machine: &PartitionMachine,
         retained: &Range<u64>,
         attempts_max: u32,
+        skips_ended_jobs: bool,
     ) -> Vec<QueueDepth> {
         let retry_times = self.retry_times();
         let now = Instant::now();
@@ -70,7 +71,10 @@ impl Depths {
         let jobs = shared.state.jobs();
         let existing = shared.state.live_queues().map(|(group, queue)| (group, Some(queue)));
         let depth = |(group, queue): (&str, Option<&Queue>)| {
-            let undelivered = undelivered(jobs, queue, retained);
+            let mut undelivered = undelivered(jobs, queue, retained);
+            if queue.is_none() && skips_ended_jobs {
+                shared.state.settled_jobs().remove_from(&mut undelivered);
+            }
             let mut depth = QueueDepth {
                 group: group.to_owned(),
                 ready_count: undelivered.len(),

@@ -257,6 +257,7 @@ impl Partition {
             edges,
             raft_group,
             backlogs,
+            working_groups: self.replica().working_groups.list(self.replica()),
             ..status
         }
     }
@@ -643,9 +644,9 @@ impl Partition {
         Ok(self.replica().machine.lock().state.jobs().firings().encode())
     }
 
-    /// Adds a worker group that got its first job in another partition.
-    pub fn add_group(&self, group: &str) -> Result<(), Error> {
-        self.parts.queue.add_group(group)
+    /// Creates a worker group, and returns whether it is new here. It skips the jobs that have ended, unless `all_jobs`.
+    pub async fn add_group(&self, group: &str, all_jobs: bool) -> Result<bool, Error> {
+        self.parts.queue.add_group(group, all_jobs).await
     }
 
     /// The artifacts topics of other queues that have payloads of this partition's jobs.

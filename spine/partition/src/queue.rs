@@ -52,6 +52,7 @@ pub(super) use self::{
         scheduler::Scheduler,
         schedules::{ScheduleRunner, overdue_ms},
     },
+    delivery::working_groups::WorkingGroups,
     dispatch::{limits::Limits, replayed_count},
     ending::{expiry::expire_jobs, stranded::end_stranded_jobs},
     handle::QueueHandle,

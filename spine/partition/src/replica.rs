@@ -29,7 +29,7 @@ use super::{
     deletions::Deletions,
     depths::Depths,
     error::{DISK_RETRY_MS, NEW_LEADER_RETRY_MS, overloaded, unknown_outcome},
-    queue::FedJobs,
+    queue::{FedJobs, WorkingGroups},
     settings::Settings,
 };
 
@@ -73,6 +73,7 @@ pub(crate) struct Replica {
     /// On the leader, by replay number: the unmet needs of the job at which it waits.
     pub replay_waits: watch::Sender<BTreeMap<u64, Arc<str>>>,
     pub fed_jobs: FedJobs,
+    pub working_groups: WorkingGroups,
 }
 
 impl Replica {
@@ -119,6 +120,7 @@ impl Replica {
             canary_counters: CanaryCounters::default(),
             replay_waits: watch::Sender::new(BTreeMap::new()),
             fed_jobs: FedJobs::default(),
+            working_groups: WorkingGroups::default(),
         }
     }
 
@@ -282,6 +284,12 @@ impl Replica {
     pub(super) fn has_future_timestamps(&self) -> bool {
         let last_ms = self.machine.lock().state.last_time_ms();
         last_ms.saturating_sub(self.services.now_ms()) > limits::CLOCK_SKEW_MS_MAX
+    }
+
+    /// Whether a new worker group skips the jobs that have ended, and waits while another one works. The groups of an
+    /// exclusive queue share its jobs instead. Takes the state lock.
+    pub(super) fn guards_new_groups(&self) -> bool {
+        !self.topic.exclusive && self.machine.lock().state.format() >= arqon_proto::Feature::NewGroups.format()
     }
 
     /// Attempts before a job is dead-lettered.

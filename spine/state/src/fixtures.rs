@@ -322,7 +322,7 @@ fn state_of_format_4() -> PartitionState {
         ),
         commands(
             "replay/again@7",
-            vec![Command::Pass(QueuePass { end: 3, start: 1, queue_id: 77, skips: None }), grant([(4, 1)])],
+            vec![Command::Pass(QueuePass { end: 3, start: 1, queue_id: 77, ..Default::default() }), grant([(4, 1)])],
         ),
     ];
     after(entries)
@@ -635,7 +635,7 @@ fn format_14_checkpoint_matches_its_fixture() {
     use arqon_proto::wire::{QueuePass, RaiseFormatCommand, ReplaySkips};
     let skips = |count| ReplaySkips { filter_errors: count, unmet_needs: count, needs: "gpu".into(), retried: count };
     let pass = |end| {
-        let pass = QueuePass { end, start: 0, queue_id: 77, skips: Some(skips(1)) };
+        let pass = QueuePass { end, start: 0, queue_id: 77, skips: Some(skips(1)), ended: None };
         commands("replay/again@7", vec![Command::Pass(pass)])
     };
     let raise = commands("", vec![Command::RaiseFormat(RaiseFormatCommand { format: 14 })]);

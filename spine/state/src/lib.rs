@@ -80,7 +80,7 @@ pub use history::{REASON_SIZE_MAX, truncated};
 pub use in_flight::{Admission, InFlight};
 pub use jobs::{Jobs, iter_from};
 pub use lanes::LaneKey;
-pub use offsets::{to_bytes, to_offsets};
+pub use offsets::{Offsets, to_bytes, to_offsets};
 pub use queue::{Lease, LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
 pub use ranges::Ranges;
 use report_zones::ReportZones;
@@ -305,7 +305,7 @@ impl PartitionState {
             }
             self.rig.apply(command);
         }
-        let mut outcome = self.queues.apply(&record, &self.jobs);
+        let mut outcome = self.queues.apply(&record, &self.jobs, self.format);
         if self.rig.has_fired_jobs() {
             self.end_fired_jobs(&record.queue);
         }
@@ -438,7 +438,28 @@ impl PartitionState {
             return self.live_queues().all(|(_, queue)| !queue.is_outstanding(offset));
         }
         self.log_start.is_some_and(|start| offset < start.offset)
-            || self.live_queues().map(|(_, queue)| queue.is_settled(offset)).min() == Some(true)
+            || self.is_settled_by_groups(offset)
+    }
+
+    /// Whether all groups have settled the job at this current offset. Without any group: whether the deleted ones had.
+    pub fn is_settled_by_groups(&self, offset: u64) -> bool {
+        let by_live_groups = self.live_queues().map(|(_, queue)| queue.is_settled(offset)).min();
+        by_live_groups.unwrap_or_else(|| self.queues.ended.as_ref().is_some_and(|ended| ended.contains(offset)))
+    }
+
+    /// Whether a live group has a queue here, or had one that was deleted.
+    pub fn has_had_groups(&self) -> bool {
+        self.queues.ended.is_some() || self.live_queues().next().is_some()
+    }
+
+    /// The jobs that have ended because all groups have settled them. Others may have ended with a result.
+    pub fn settled_jobs(&self) -> Offsets {
+        self.queues.settled_by_all()
+    }
+
+    /// In a results partition: see [`wire::FoundResults::answered`].
+    pub fn answered_jobs(&self, request: &wire::FindResultsRequest) -> Offsets {
+        self.results.answered(request)
     }
 
     /// In a results partition: an offset from which on no job of `topic` has a result.
@@ -596,11 +617,13 @@ impl PartitionState {
     /// Serializes the state. The bytes are identical on every replica at the same log position.
     pub fn checkpoint(&self) -> Bytes {
         let (derived, closed_edges) = self.derived.encode();
+        let ended = self.queues.ended.as_ref();
         let state = wire::PartitionState {
             producers: Vec::new(),
             job_scopes: self.results.encode(),
             handover_targets: self.handover_targets.encode(),
             queues: self.queues.encode(),
+            ended_jobs: ended.map(|ended| wire::OffsetSet { floor: ended.floor(), above: ended.encode_above() }),
             last_time_ms: self.last_time_ms,
             log_start: self.log_start,
             layouts: self.layouts.clone(),
@@ -640,7 +663,7 @@ impl PartitionState {
             producers: Producers::decode(state.producers)?,
             results: Results::decode(state.job_scopes)?,
             handover_targets: HandoverTargets::decode(state.handover_targets),
-            queues: Queues::decode(state.queues)?,
+            queues: Queues::decode(state.queues, state.ended_jobs.as_ref())?,
             last_time_ms: state.last_time_ms,
             log_start: state.log_start,
             layouts: state.layouts,

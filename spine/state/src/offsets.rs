@@ -2,13 +2,13 @@
 
 use std::ops::RangeInclusive;
 
-use arqon_proto::DecodeError;
+use arqon_proto::{DecodeError, wire::OffsetSet};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 /// A set of offsets that includes everything below `floor`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Offsets {
+pub struct Offsets {
     floor: u64,
     above: RoaringTreemap,
 }
@@ -74,6 +74,46 @@ impl Offsets {
             self.above.remove_range(self.floor..floor);
             self.floor = floor;
         }
+    }
+
+    /// Adds all of `other`.
+    pub fn extend(&mut self, other: &Self) {
+        self.above |= &other.above;
+        self.floor = self.floor.max(other.floor);
+        self.above.remove_range(..self.floor);
+        self.advance_floor();
+    }
+
+    /// The offsets that are in both sets.
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
+        let floor = self.floor.min(other.floor);
+        let members = |set: &Self| {
+            let mut members = set.above.clone();
+            members.insert_range(floor..set.floor);
+            members
+        };
+        Self { floor, above: members(self) & members(other) }
+    }
+
+    /// Removes the members of this set from `offsets`.
+    pub fn remove_from(&self, offsets: &mut RoaringTreemap) {
+        offsets.remove_range(..self.floor);
+        *offsets -= &self.above;
+    }
+
+    /// The set in few bytes. Equal sets may give different ones, so this is not for checkpoints.
+    pub fn to_message(&self) -> OffsetSet {
+        let mut above = self.above.clone();
+        above.optimize();
+        let mut bytes = Vec::with_capacity(above.serialized_size());
+        above.serialize_into(&mut bytes).expect("writing into memory does not fail");
+        OffsetSet { floor: self.floor, above: bytes.into() }
+    }
+
+    /// # Errors
+    /// The bitmap is malformed, or has members below the floor.
+    pub fn from_message(set: &OffsetSet) -> Result<Self, DecodeError> {
+        Self::decode(set.floor, &set.above, "set of offsets")
     }
 
     /// What lies above the floor.

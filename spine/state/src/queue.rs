@@ -16,7 +16,8 @@
 //!
 //! A grant with `any_order` moves no *next* offset. Until the floor has passed its jobs, all grants must be of that kind.
 //!
-//! Deleting a group removes all its state; a new group with the same name starts at the log start.
+//! A new group starts at the log start, with the jobs settled that its leader names as ended. Deleting a group removes
+//! its state, except for which jobs had ended by then.
 //!
 //! A lease command carries the attempt number it refers to. A stale command has no effect and is reported as lost.
 //! Lease deadlines are not replicated: the leader tracks them.
@@ -27,10 +28,10 @@ use std::{
 };
 
 use arqon_proto::{
-    DecodeError, WorkRequestId,
+    DecodeError, Feature, WorkRequestId,
     lifecycle::SAMPLE_OFFSET_FIRST,
     wire::{
-        ControlRecord, JobEnd, JobEndKind, JobReport, LeaseState, OffsetRange, PendingState, PriorityNext, QueueState,
+        ControlRecord, JobEnd, JobEndKind, JobReport, LeaseState, OffsetRange, OffsetSet, PendingState, PriorityNext, QueueState,
         ReplaySkips, queue_command::Command,
     },
 };
@@ -182,6 +183,15 @@ impl Queue {
             unmarked_end: 0,
             reports: BTreeMap::new(),
         }
+    }
+
+    /// A queue that never delivers the jobs in `ended`.
+    fn skipping(id: u64, offset: u64, ended: &Offsets) -> Self {
+        let mut queue = Self::starting_at(id, offset);
+        queue.settled.extend(ended);
+        queue.next = queue.floor();
+        queue.any_order_end = queue.settled.above().max().map_or(0, |last| last.saturating_add(1));
+        queue
     }
 
     /// Distinguishes this queue from others that had the same group name.
@@ -553,6 +563,8 @@ impl Queue {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Queues {
     groups: BTreeMap<String, Queue>,
+    /// The jobs that all live groups had settled when one of them was deleted. `None` until then.
+    pub(crate) ended: Option<Offsets>,
 }
 
 impl Queues {
@@ -611,9 +623,24 @@ impl Queues {
         self.groups.values().map(Queue::floor).filter(|floor| *floor < SAMPLE_OFFSET_FIRST).min().unwrap_or(0)
     }
 
+    /// The jobs that all live groups have settled, now or before one of them was deleted.
+    pub(crate) fn settled_by_all(&self) -> Offsets {
+        let live = self.iter().filter(|(group, _)| !group.starts_with(REPLAY_GROUP));
+        let settled = live.map(|(_, queue)| queue.settled.clone()).reduce(|all, next| all.intersection(&next));
+        let mut ended = self.ended.clone().unwrap_or_default();
+        ended.extend(&settled.unwrap_or_default());
+        ended
+    }
+
     /// Applies the commands in order and reports the stale leases of each.
-    pub(crate) fn apply(&mut self, record: &ControlRecord, jobs: &Jobs) -> QueueOutcome {
+    pub(crate) fn apply(&mut self, record: &ControlRecord, jobs: &Jobs, format: u32) -> QueueOutcome {
         let commands = record.queue.iter().map(|command| {
+            if matches!(command.command, Some(Command::Delete(_)))
+                && format >= Feature::NewGroups.format()
+                && !command.group.starts_with(REPLAY_GROUP)
+            {
+                self.ended = Some(self.settled_by_all());
+            }
             let lost = command.command.as_ref().map(|inner| self.apply_command(&command.group, inner, jobs));
             CommandOutcome { lost: lost.unwrap_or_default() }
         });
@@ -660,7 +687,8 @@ impl Queues {
             }
             Command::End(end) => &end.ranges,
             Command::Pass(pass) => {
-                let new = || Queue::starting_at(pass.queue_id, pass.start);
+                let ended = pass.ended.as_ref().and_then(|ended| Offsets::from_message(ended).ok());
+                let new = || Queue::skipping(pass.queue_id, pass.start, &ended.unwrap_or_default());
                 let queue = self.groups.entry(group.to_owned()).or_insert_with(new);
                 queue.pass(pass.end, priorities);
                 if let Some(skips) = &pass.skips {
@@ -698,7 +726,7 @@ impl Queues {
         self.groups.iter().map(|(group, queue)| encode_queue(group, queue)).collect()
     }
 
-    pub(crate) fn decode(states: Vec<QueueState>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<QueueState>, ended: Option<&OffsetSet>) -> Result<Self, DecodeError> {
         let mut groups = BTreeMap::new();
         // Workers take many jobs at a time: their leases share one owner.
         let mut owners = HashSet::new();
@@ -708,7 +736,7 @@ impl Queues {
                 return Err(DecodeError::Value { field: "queue given twice", value: groups.len() as u64 });
             }
         }
-        Ok(Self { groups })
+        Ok(Self { groups, ended: ended.map(Offsets::from_message).transpose()? })
     }
 }
 

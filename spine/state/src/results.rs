@@ -8,7 +8,7 @@ use arqon_proto::limits::RESULT_SCOPE_COUNT_MAX;
 use arqon_proto::planted::{self, Bug};
 use arqon_proto::{
     DecodeError,
-    wire::{JobScopeState, StampSource, Stamps},
+    wire::{FindResultsRequest, JobScopeState, StampSource, Stamps},
 };
 use bytes::Bytes;
 use roaring::RoaringTreemap;
@@ -146,6 +146,21 @@ impl Results {
             .iter()
             .filter(move |(scope, _)| scope.topic == topic && scope.replay_id.is_empty())
             .map(|(_, known)| &known.jobs)
+    }
+
+    /// The union of [`Self::live`], without the results of earlier queues that had the same name or offsets.
+    pub(crate) fn answered(&self, request: &FindResultsRequest) -> Offsets {
+        let recoveries = request.recoveries.saturating_sub(request.restores)..=request.recoveries;
+        let mut answered = Offsets::default();
+        for (scope, known) in &self.scopes {
+            if (&scope.topic, &scope.topic_id) == (&request.jobs_topic, &request.topic_id)
+                && recoveries.contains(&scope.recoveries)
+                && scope.replay_id.is_empty()
+            {
+                answered.extend(&known.jobs);
+            }
+        }
+        answered
     }
 
     pub(crate) fn handover_end(&self, topic: &str) -> u64 {

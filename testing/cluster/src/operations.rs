@@ -215,6 +215,7 @@ pub fn calls() -> Vec<Call> {
         trim_topic(TrimTopicRequest, topic: "a.missing") => ADMIN,
         cluster_status(ClusterStatusRequest) => ANYONE,
         list_operators(ListOperatorsRequest) => &[&["read:*", "admin:*", "execute:t", ROLE]],
+        create_group(CreateGroupRequest, topic: "a.missing", group: "g") => ADMIN_GROUP,
         delete_group(DeleteGroupRequest, topic: "a.missing", group: "g") => ADMIN_GROUP,
         list_consumer_groups(ListConsumerGroupsRequest, topic: "a.jobs") => DESCRIBE,
         reset_consumer_group(ResetConsumerGroupRequest, topic: "a.missing", group: "g") => ADMIN_GROUP,

@@ -44,9 +44,6 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     let request = wire::DeleteGroupRequest { topic: args.topic.clone(), group: args.group.clone(), force: args.force };
     let request = control.request(request);
     let count = control.client().delete_group(request).await?.into_inner().partition_count;
-    if args.topic.ends_with(".jobs") {
-        eprintln!("arqon: warning: a worker that uses this group again will run all retained jobs, finished ones too");
-    }
     if args.json {
         return output::json(&json!({ "topic": args.topic, "group": args.group, "partitions": count }));
     }

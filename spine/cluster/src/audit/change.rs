@@ -40,6 +40,7 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("AlterTopic", Ordinary, &["/topic"]),
     ("TrimTopic", Ordinary, &["/topic"]),
     ("CompactTopic", Ordinary, &["/topic"]),
+    ("CreateGroup", Ordinary, &["/topic", "/group"]),
     ("DeleteGroup", Ordinary, &["/topic", "/group"]),
     ("ResetConsumerGroup", Ordinary, &["/topic", "/group"]),
     ("PauseQueue", Repair, &["/topic", "/group"]),

@@ -50,6 +50,11 @@ pub(super) fn settle(
     }
     let results = Results { cluster, tail };
     let start = state.log_start().map_or(0, |start| start.offset);
+    for (group, pass) in groups_with_skipped_jobs(tail)? {
+        if state.queue(&group).is_none() {
+            apply_to_queue(state, &group, [Command::Pass(wire::QueuePass { start, end: start, ..pass })]);
+        }
+    }
     for group in results.recent_groups()? {
         if state.queue(&group).is_none() {
             apply_to_queue(state, &group, [Command::Pass(wire::QueuePass { start, end: start, ..Default::default() })]);
@@ -101,6 +106,21 @@ pub(super) fn settle(
          run `arqon queue resume {topic}`. It also has an open pulse, because the hardware may still be on; a gateway's \
          silence hook closes that, or `arqon queue acknowledge {topic} --reason TEXT`"
     )))
+}
+
+/// The groups that were created after the checkpoint without the jobs that had ended, each with its first command.
+fn groups_with_skipped_jobs(tail: &Tail) -> Result<Vec<(String, wire::QueuePass)>, RestoreError> {
+    let mut groups = Vec::new();
+    for record in tail.entries().filter_map(arqon_proto::Batch::control) {
+        for wire::QueueCommand { group, command } in wire::ControlRecord::decode(record).map_err(failed)?.queue {
+            if let Some(Command::Pass(pass)) = command
+                && pass.ended.is_some()
+            {
+                groups.push((group, pass));
+            }
+        }
+    }
+    Ok(groups)
 }
 
 /// Records that every job before `end` may have fired. The checkpoint lacks the later pulses, even of jobs whose result

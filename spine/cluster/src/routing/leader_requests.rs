@@ -130,7 +130,7 @@ leader_requests! {
         = delete_group;
     /// Pauses or resumes a queue. The outcome is always true.
     PauseQueue = "queue-pause": PauseRequest => PauseAnswer, pause_answer::Done(bool) = pause;
-    /// Adds a worker group. The outcome is always true.
+    /// Creates a worker group and returns whether the partition lacked it.
     AddGroup = "add-group": AddGroupRequest => PauseAnswer, pause_answer::Done(bool) = add_group;
     /// Returns those of some jobs that have not ended.
     OpenJobs = "open-jobs": OpenJobsRequest => OpenJobsAnswer, open_jobs_answer::Offsets(Bytes) = open_jobs;
@@ -213,7 +213,7 @@ async fn pause(partition: &Partition, request: &wire::PauseRequest) -> Result<bo
 }
 
 async fn add_group(partition: &Partition, request: &wire::AddGroupRequest) -> Result<bool, Error> {
-    partition.add_group(&request.name).map(|()| true)
+    partition.add_group(&request.name, request.all_jobs).await
 }
 
 async fn open_jobs(partition: &Partition, request: &wire::OpenJobsRequest) -> Result<Bytes, Error> {

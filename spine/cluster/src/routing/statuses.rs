@@ -102,8 +102,8 @@ impl PartitionStatuses {
         for (partition, placement) in (0..).zip(&topic.partitions).filter(|_| groups.len() > 1 || has_moved_keys) {
             let known = statuses.iter().find(|status| status.partition == partition).map_or(&[][..], |it| &it.queues);
             for name in groups.iter().filter(|name| known.iter().all(|queue| queue.group != ***name)) {
-                let request = wire::AddGroupRequest { group: placement.group, name: (*name).clone() };
-                // A partition that cannot be reached adds the group with its first grant.
+                let request = wire::AddGroupRequest { group: placement.group, name: (*name).clone(), all_jobs: false };
+                // A partition that cannot be reached adds the group when one of its workers asks for jobs.
                 calls.push(async move { self.router.call_at_leader::<AddGroup>(placement, &request).await.ok() });
             }
         }

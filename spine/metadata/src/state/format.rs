@@ -37,7 +37,7 @@ impl MetadataState {
     ///
     /// # Errors
     /// UPGRADE_UNFINISHED while the cluster's format is an older one.
-    pub(crate) fn require_feature(&self, feature: Feature) -> Result<(), Error> {
+    pub fn require_feature(&self, feature: Feature) -> Result<(), Error> {
         if self.format() >= feature.format() {
             return Ok(());
         }

@@ -31,9 +31,13 @@ pub(crate) async fn find(
     request: &FindResultsRequest,
 ) -> Result<FoundResults, Error> {
     replica.require_leader()?;
-    if request.for_steps {
+    if request.for_steps || request.only_answered {
         // A deposed leader would report a settled job as having no result.
         replica.confirm_leader().await?;
+    }
+    if request.only_answered {
+        let answered = replica.machine.lock().state.answered_jobs(request);
+        return Ok(FoundResults { answered: Some(answered.to_message()), ..Default::default() });
     }
     let handover_end = replica.machine.lock().state.handover_end(&request.jobs_topic);
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.min(TIMEOUT_MS_MAX).into());

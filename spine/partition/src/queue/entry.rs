@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use arqon_proto::wire::{self, queue_command::Command};
 use arqon_spine_core::{error::Error, state::ranges_of};
+use tokio::sync::oneshot;
 
 use super::{
     delivery::grants::{Granted, Skipped, expired},
@@ -19,6 +20,7 @@ pub(crate) enum Waiter {
     Internal,
     Settle { settle: Settle, lost: Vec<wire::LeaseRef> },
     Grant(Box<Assignment>),
+    Create(oneshot::Sender<Result<bool, Error>>),
     Delete(DeleteGroup),
     Cancel(Box<Notice>),
 }
@@ -39,6 +41,7 @@ impl Waiter {
             Self::Internal | Self::Cancel(_) => {}
             Self::Settle { settle, .. } => drop(settle.reply.send(Err(cause))),
             Self::Grant(served) => served.waiting.reject(cause),
+            Self::Create(reply) => drop(reply.send(Err(cause))),
             Self::Delete(delete) => drop(delete.reply.send(Err(cause))),
         }
     }

@@ -21,7 +21,12 @@ use tokio::{
 use super::{
     JobQuery,
     composition::{joins::Joins, step_gate, step_holds::StepHolds},
-    delivery::{spread_gate::SpreadGate, withholding::Unsent},
+    delivery::{
+        new_groups::{self, NewGroups},
+        spread_gate::SpreadGate,
+        withholding::Unsent,
+        working_groups::OpenPoll,
+    },
     ending::notices::Recipient,
     inspection::{
         describe::{describe, unfired},
@@ -30,7 +35,7 @@ use super::{
         job_log, steps,
     },
     requests::{
-        Cancel, DeleteGroup, Labels, Pause, PollKind, Presence, Request, Settle, SettleKind, WorkReply, WorkRequest,
+        AddGroup, Cancel, DeleteGroup, Labels, Pause, PollKind, Presence, Request, Settle, SettleKind, WorkReply, WorkRequest,
     },
     rig::{Clearance, RigRequest, await_lost_pulse},
 };
@@ -79,13 +84,14 @@ pub(crate) struct QueueHandle {
     joins: Arc<Joins>,
     holds: Arc<StepHolds>,
     spread_gate: Arc<SpreadGate>,
+    new_groups: Arc<NewGroups>,
 }
 
 impl QueueHandle {
     /// Creates the handle, and the receiver for the queue task.
     pub(crate) fn new(replica: Arc<Replica>, joins: Arc<Joins>) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUEST_COUNT_MAX);
-        (Self { replica, requests, joins, holds: Arc::default(), spread_gate: Arc::default() }, receiver)
+        (Self { replica, requests, joins, holds: Arc::default(), spread_gate: Arc::default(), new_groups: Arc::default() }, receiver)
     }
 
     /// Leases jobs to a worker, waiting up to `wait_ms` for some. The returned batches may also contain other jobs.
@@ -134,10 +140,10 @@ impl QueueHandle {
         let job_count_max = request.jobs_max.min(limits::WORK_JOB_COUNT_MAX) as usize;
         let deadline = since + Duration::from_millis(u64::from(wait_ms));
         let (presence, _guard) = Presence::new(poll_kind, deadline);
-        let waiting = WorkRequest {
+        let mut waiting = WorkRequest {
             kind: poll_kind,
             presence,
-            other_groups: Vec::new(),
+            group_wait: None,
             owner,
             job_count_max,
             since,
@@ -153,6 +159,7 @@ impl QueueHandle {
             not_ready: truncated(&request.not_ready, REASON_SIZE_MAX).replace(char::is_control, " "),
             reply,
         };
+        let _poll = self.join_group(&request.group, &mut waiting).await?;
         self.send(Request::Work { group: request.group, waiting })?;
         let (mut leased, mut batches, receipt) = tokio::select! {
             biased;
@@ -165,6 +172,25 @@ impl QueueHandle {
             Box::pin(self.withhold_early_jobs(unsent)).await?;
         }
         Ok((leased, batches, receipt))
+    }
+
+    /// Counts a request for live jobs as a worker of `group`, and starts the group if it is new and may start.
+    async fn join_group(&self, group: &str, waiting: &mut WorkRequest) -> Result<Option<OpenPoll<'_>>, Error> {
+        let replica = &*self.replica;
+        let accepts_live_jobs = waiting.accepts_live_jobs(group, &replica.replays.borrow());
+        let only_withdraws = waiting.job_count_max == 0 && waiting.not_ready.is_empty();
+        if !accepts_live_jobs || only_withdraws {
+            return Ok(None);
+        }
+        let has_queue = replica.machine.lock().state.queue(group).is_some();
+        let poll = replica.working_groups.open_poll(replica, group, has_queue);
+        if !has_queue && waiting.job_count_max > 0 && !new_groups::has_started(replica, group) {
+            waiting.group_wait = Box::pin(self.new_groups.start(replica, self, group)).await?;
+        }
+        if waiting.group_wait.is_some() {
+            waiting.deadline = waiting.deadline.min(waiting.since + new_groups::RECHECK_INTERVAL);
+        }
+        Ok(Some(poll))
     }
 
     async fn withhold_early_jobs(&self, mut unsent: Unsent<'_>) -> Result<(), Error> {
@@ -492,10 +518,26 @@ impl QueueHandle {
         Ok(ends::open_jobs(&self.replica, offsets).await)
     }
 
-    /// Creates the queue of a worker group soon, unless it exists.
-    pub(crate) fn add_group(&self, group: &str) -> Result<(), Error> {
+    /// Creates the queue of a worker group, and returns whether it is new. It skips the jobs that have ended, unless
+    /// `all_jobs` is set.
+    ///
+    /// # Errors
+    /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic or has too many groups; OVERLOADED; UNKNOWN_OUTCOME.
+    pub(crate) async fn add_group(&self, group: &str, all_jobs: bool) -> Result<bool, Error> {
         self.require_queue()?;
-        self.send(Request::AddGroup(group.to_owned()))
+        let replica = &*self.replica;
+        let has_had_groups = replica.machine.lock().state.has_had_groups();
+        let ended = match has_had_groups && !all_jobs && replica.guards_new_groups() {
+            true => Some(ends::ended_jobs(replica).await?.to_message()),
+            false => None,
+        };
+        let (reply, response) = oneshot::channel();
+        self.send(Request::AddGroup(AddGroup { group: group.to_owned(), ended, reply }))?;
+        let is_new = self.outcome(response).await?;
+        if is_new {
+            replica.working_groups.record_creation(replica, group);
+        }
+        Ok(is_new)
     }
 
     /// Cancels a job. See [`wire::CancelJob`].

@@ -206,7 +206,7 @@ impl<'a> QueueLeader<'a> {
             }
             Request::DeleteGroup(delete) => self.admin.push_delete(delete),
             Request::Pause(pause) => self.admin.push_pause(pause),
-            Request::AddGroup(group) => _ = self.granter.new_groups.insert(group),
+            Request::AddGroup(group) => self.granter.new_groups.push(group),
             Request::Cancel(cancel) => self.cancellations.push(cancel),
             Request::Report(request, first, reply) => self.reports.push(request, first, reply),
             Request::Explain(job, reply) => {

@@ -109,8 +109,8 @@ pub(crate) struct WorkRequest {
     /// Whether it may get live jobs and replays with effects.
     pub(crate) is_approved: bool,
     pub(crate) replays: WorkReplays,
-    /// The queue's other groups, returned in the response if the worker's group is new.
-    pub(crate) other_groups: Vec<String>,
+    /// Why its group may not start yet.
+    pub(crate) group_wait: Option<String>,
     /// Whether the worker runs jobs from a crashed worker one at a time.
     pub(crate) isolates: bool,
     /// Whether it reports the start of each such job.
@@ -146,6 +146,7 @@ impl WorkRequest {
     /// Whether it gets live jobs, or those that are pinned to its version.
     pub(crate) fn accepts_live_jobs(&self, group: &str, replays: &Replays) -> bool {
         self.is_approved
+            && self.group_wait.is_none()
             && replays.rig_stop.is_none()
             && self.version(group).is_none_or(|worker| replays.accepts_live_jobs(&worker))
     }
@@ -163,7 +164,8 @@ impl WorkRequest {
 
     /// Responds with no jobs.
     pub(crate) fn respond_empty(self, replica: &Replica, can_watch: bool) {
-        let leased = wire::Leased { other_groups: self.other_groups, can_watch, ..leased(replica, Vec::new(), 0) };
+        let group_wait = self.group_wait.unwrap_or_default();
+        let leased = wire::Leased { group_wait, can_watch, ..leased(replica, Vec::new(), 0) };
         let _ = self.reply.send(Ok((leased, Vec::new(), Receipt::empty())));
     }
 
@@ -213,8 +215,7 @@ pub(crate) enum Request {
     DeleteGroup(DeleteGroup),
     Pause(Pause),
     Cancel(Cancel),
-    /// Creates the queue of a group, unless it exists.
-    AddGroup(String),
+    AddGroup(AddGroup),
     /// With the original offset of a replayed job that was rewritten.
     Report(Box<wire::ReportJob>, Option<u64>, ReportReply),
     /// Answered with why each group is not running the job. Dropped when this replica does not lead.
@@ -248,6 +249,15 @@ pub(crate) struct Cancel {
     /// An expiry is refused while the job runs.
     pub(crate) end: wire::JobEnd,
     /// Whether the job ended by cancellation rather than for another reason.
+    pub(crate) reply: oneshot::Sender<Result<bool, Error>>,
+}
+
+/// A request to create the queue of a group, unless it exists.
+pub(crate) struct AddGroup {
+    pub(crate) group: String,
+    /// The jobs that it skips.
+    pub(crate) ended: Option<wire::OffsetSet>,
+    /// Whether the group is new.
     pub(crate) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
@@ -299,6 +309,7 @@ impl Request {
         match self {
             Self::Work { waiting, .. } => waiting.reject(cause),
             Self::Settle(settle) => drop(settle.reply.send(Err(cause))),
+            Self::AddGroup(add) => drop(add.reply.send(Err(cause))),
             Self::DeleteGroup(delete) => drop(delete.reply.send(Err(cause))),
             Self::Pause(pause) => drop(pause.reply.send(Err(cause))),
             Self::Cancel(cancel) => drop(cancel.reply.send(Err(cause))),
@@ -309,7 +320,6 @@ impl Request {
             | Self::ObserveCanary(..)
             | Self::ObserveApp(..)
             | Self::FindStranded(_)
-            | Self::AddGroup(_)
             | Self::ExpireOperator(_)
             | Self::Disconnected(_)
             | Self::Drain(_) => {}

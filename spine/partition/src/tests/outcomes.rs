@@ -107,27 +107,3 @@ async fn a_circuit_passes_exactly_the_results_that_succeeded() {
     let good: Vec<_> = results.iter().filter(|(.., is_good)| *is_good).map(|(payload, ..)| *payload).collect();
     assert_eq!(passed, good);
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_group_is_warned_once_about_the_other_groups() {
-    let mut cluster = Cluster::start(1).await;
-    let others = async |jobs: &Partition, group: &str, wait_ms| {
-        let request = wire::Work { group: group.to_owned(), ..work(1, wait_ms) };
-        jobs.work(request, None).await.unwrap().0.other_groups
-    };
-    let jobs = cluster.leader(JOBS).await;
-    // The first group only waits: it has no state yet.
-    let (first, ()) = tokio::join!(others(&jobs, "first", 30_000), async {
-        assert_eq!(others(&jobs, "second", 0).await, ["first"]);
-        put(&jobs, [job("job", "", &[])]).await;
-    });
-    assert!(first.is_empty());
-    others(&jobs, "second", 30_000).await;
-    assert!(others(&jobs, "second", 0).await.is_empty());
-
-    drop(jobs);
-    cluster.restart().await;
-    let jobs = cluster.leader(JOBS).await;
-    assert!(others(&jobs, "second", 0).await.is_empty(), "the group exists");
-    assert_eq!(others(&jobs, "third", 0).await, ["first", "second"]);
-}

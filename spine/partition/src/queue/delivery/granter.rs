@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{
     grants::{self, Grants, Skipped},
     known_workers::KnownWorkers,
-    polling_groups::PollingGroups,
+    new_groups::has_started,
     schema_routing::SchemaRouting,
     waiting::{WATCH_TICKET_MIN, WaitingWorkers},
     wakeups::Wakeups,
@@ -32,7 +32,7 @@ use crate::{
             timers::{GroupTimers, Timers},
         },
         replays::ReplayDelivery,
-        requests::WorkRequest,
+        requests::{AddGroup, WorkRequest},
         rig::RigKeeper,
     },
 };
@@ -52,12 +52,11 @@ pub(crate) struct Loaded {
 pub(crate) struct Granter<'a> {
     replica: &'a Replica,
     pub workers: WaitingWorkers,
-    polling_groups: PollingGroups,
     known_workers: KnownWorkers,
     resent: ResentRequests,
     wakeups: Wakeups,
-    /// Groups that got their first job in another partition.
-    pub new_groups: BTreeSet<String>,
+    /// The groups that the next entry creates.
+    pub new_groups: Vec<AddGroup>,
     /// For the groups that have routing, fairness or limits.
     dispatchers: BTreeMap<String, Dispatcher>,
     pub replays: ReplayDelivery<'a>,
@@ -77,11 +76,10 @@ impl<'a> Granter<'a> {
         Self {
             replica,
             workers: WaitingWorkers::default(),
-            polling_groups: PollingGroups::default(),
             known_workers: KnownWorkers::default(),
             resent: ResentRequests::default(),
             wakeups: Wakeups::default(),
-            new_groups: BTreeSet::new(),
+            new_groups: Vec::new(),
             dispatchers: BTreeMap::new(),
             replays: ReplayDelivery::new(replica),
             wake_at: None,
@@ -93,7 +91,7 @@ impl<'a> Granter<'a> {
     }
 
     /// Queues a worker's request for the next entry.
-    pub(crate) fn accept(&mut self, group: String, mut waiting: WorkRequest) {
+    pub(crate) fn accept(&mut self, group: String, waiting: WorkRequest) {
         if self.workers.count() >= WAITING_COUNT_MAX {
             let name = self.replica.name();
             return waiting.reject(overloaded(format_args!("too many workers are waiting for jobs from {name}")));
@@ -103,7 +101,6 @@ impl<'a> Granter<'a> {
         if waiting.job_count_max == 0 {
             waiting.respond_empty(self.replica, false);
         } else {
-            waiting.other_groups = self.polling_groups.record(self.replica, &group, &waiting);
             self.workers.join(group, waiting);
         }
     }
@@ -111,8 +108,9 @@ impl<'a> Granter<'a> {
     /// Responds to polls that have timed out.
     pub(crate) fn expire_polls(&mut self, now: Instant) {
         for waiting in self.workers.remove_due(now) {
-            // Only a poll keeps its place in the queue for the tenant's slots, or learns why it is not approved.
-            let can_watch = !self.lacks_slots && waiting.is_approved && !self.replica.topic.exclusive;
+            // Only a poll keeps its place in the queue for the tenant's slots, or learns why it gets no jobs.
+            let is_admitted = waiting.is_approved && waiting.group_wait.is_none();
+            let can_watch = !self.lacks_slots && is_admitted && !self.replica.topic.exclusive;
             waiting.respond_empty(self.replica, can_watch);
         }
     }
@@ -207,9 +205,13 @@ impl<'a> Granter<'a> {
 // Adding to an entry.
 impl Granter<'_> {
     pub(crate) fn add_new_groups(&mut self, entry: &mut Entry) {
-        for group in std::mem::take(&mut self.new_groups) {
-            let pass = Grants::new(self.replica, Vec::new(), BTreeSet::new(), &[]).create_queue(&group);
-            pass.into_iter().for_each(|pass| entry.add_internal(&group, Command::Pass(pass)));
+        let mut grants = None;
+        for AddGroup { group, ended, reply } in std::mem::take(&mut self.new_groups) {
+            let grants = grants.get_or_insert_with(|| Grants::new(self.replica, Vec::new(), BTreeSet::new(), &[]));
+            match grants.create_queue(&group, ended) {
+                Ok(Some(pass)) => entry.add(&group, Command::Pass(pass), Waiter::Create(reply)),
+                outcome => drop(reply.send(outcome.map(|_| false))),
+            }
         }
     }
 
@@ -297,6 +299,16 @@ impl Granter<'_> {
         let first = groups.partition_point(|(group, _)| **group <= self.last_served);
         groups.rotate_left(first);
         for (group, worker_queue) in groups {
+            if !has_started(self.replica, group) {
+                // Its group was deleted or its version promoted during the poll. The next one may start the group.
+                let replays = self.replica.replays.borrow().clone();
+                for (ticket, waiting) in worker_queue.extract_if(.., |_, it| it.accepts_live_jobs(group, &replays)) {
+                    polls.remove(ticket);
+                    group_of.remove(&ticket);
+                    waiting.respond_empty(self.replica, false);
+                }
+                continue;
+            }
             let mut no_timers = GroupTimers::default();
             let group_timers = timers.by_group.get_mut(group).unwrap_or(&mut no_timers);
             let routing = SchemaRouting::new(self.replica, group, &self.known_workers);

@@ -227,16 +227,9 @@ impl<'a> Grants<'a> {
             return Vec::new();
         }
         let Some(target) = self.target(group) else {
-            let name = self.replica.name();
-            let topic = &self.replica.topic.name;
-            let message = format!(
-                "{name} has reached its limit of queue groups; remove one with `arqon group delete {topic} \
-                 GROUP`"
-            );
-            let full = || invalid("group", &message);
             return std::mem::take(worker_queue)
                 .into_iter()
-                .map(|(ticket, waiting)| (ticket, waiting, Err(full())))
+                .map(|(ticket, waiting)| (ticket, waiting, Err(self.too_many_groups())))
                 .collect();
         };
         if is_paused {
@@ -262,7 +255,8 @@ impl<'a> Grants<'a> {
 
     /// Creates the group's queue without a grant.
     fn start_queue(&mut self, group: &str, target: Target) {
-        let pass = wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id, skips: None };
+        let Target { queue_id, floor, .. } = target;
+        let pass = wire::QueuePass { end: floor, start: floor, queue_id, ..Default::default() };
         self.skipped.passes.push((group.to_owned(), pass));
     }
 
@@ -346,10 +340,21 @@ impl<'a> Grants<'a> {
         Some(Target { queue_id: self.new_queue_id(), start: Some(log_start), floor: log_start })
     }
 
-    /// The command that creates the queue of a group that has none.
-    pub(crate) fn create_queue(&mut self, group: &str) -> Option<wire::QueuePass> {
-        let Target { queue_id, start, .. } = self.target(group)?;
-        start.map(|start| wire::QueuePass { end: start, start, queue_id, skips: None })
+    /// The command that creates the queue of a group, unless it has one.
+    pub(crate) fn create_queue(
+        &mut self,
+        group: &str,
+        ended: Option<wire::OffsetSet>,
+    ) -> Result<Option<wire::QueuePass>, Error> {
+        let Target { queue_id, start, .. } = self.target(group).ok_or_else(|| self.too_many_groups())?;
+        Ok(start.map(|start| wire::QueuePass { end: start, start, queue_id, skips: None, ended }))
+    }
+
+    fn too_many_groups(&self) -> Error {
+        let name = self.replica.name();
+        let topic = &self.replica.topic.name;
+        let remedy = format!("remove one with `arqon group delete {topic} GROUP`");
+        invalid("group", format!("{name} has reached its limit of queue groups; {remedy}"))
     }
 
     /// The group's limits, if its jobs cannot simply be granted in log order.

@@ -261,6 +261,7 @@ fn refusal(group: &str, request: &WorkRequest, replays: &Replays) -> String {
         true if let Some(name) = &replays.rig_stop => {
             format!("the rig is stopped; run `{}`", OperatorStop::resume_command(name))
         }
+        true if let Some(reason) = &request.group_wait => reason.clone(),
         true => request.version(group).map(|worker| worker.reason(replays)).unwrap_or_default(),
     }
 }

@@ -62,7 +62,7 @@ impl<'a> ParkedSkipper<'a> {
                 end: queue.floor() + count as u64,
                 start: queue.floor(),
                 queue_id: queue.id(),
-                skips: None,
+                ..Default::default()
             };
             entry.add_internal(group, Command::Pass(pass));
         }

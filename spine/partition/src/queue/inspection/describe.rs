@@ -145,6 +145,7 @@ pub(crate) fn state_of(state: &PartitionState, offset: u64, groups: &[JobProgres
     }
     let order = [JobState::Running, JobState::Ending, JobState::Retrying, JobState::Waiting, JobState::Done];
     let is_any = |state: &JobState| groups.iter().any(|group| group.state() == *state);
-    let untouched = if jobs.is_parked(offset) { JobState::Done } else { JobState::Waiting };
+    let is_over = jobs.is_parked(offset) || state.is_settled_by_groups(offset);
+    let untouched = if is_over { JobState::Done } else { JobState::Waiting };
     order.into_iter().find(is_any).unwrap_or(untouched)
 }

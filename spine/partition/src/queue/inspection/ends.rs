@@ -10,7 +10,10 @@ use arqon_proto::{
     limits,
     wire::{FindResultsRequest, FoundResults, ResultSummary},
 };
-use arqon_spine_core::error::{Error, ErrorKind};
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error},
+    state::Offsets,
+};
 use roaring::RoaringTreemap;
 use tokio::time::timeout;
 
@@ -31,6 +34,18 @@ pub(crate) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> Roarin
     };
     let results = known_results(replica, unsettled.iter().map(|(_, offset)| *offset).collect()).await;
     unsettled.into_iter().filter(|(_, offset)| !results.contains_key(offset)).map(|(job, _)| job).collect()
+}
+
+/// All jobs that have ended, by current offset. Parked offsets may be missing.
+pub(crate) async fn ended_jobs(replica: &Replica) -> Result<Offsets, Error> {
+    let answered = match ask(replica, FindResultsRequest { only_answered: true, ..Default::default() }).await {
+        Err(cause) if cause.kind == ErrorKind::NotFound => None,
+        found => found?.answered,
+    };
+    let answered = Offsets::from_message(&answered.unwrap_or_default());
+    let mut ended = answered.map_err(|cause| error(ErrorKind::Internal, cause))?;
+    ended.extend(&replica.machine.lock().state.settled_jobs());
+    Ok(ended)
 }
 
 /// The first results of the jobs at these current offsets, as far as they are found quickly.

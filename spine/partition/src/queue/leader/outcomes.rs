@@ -126,6 +126,7 @@ impl QueueLeader<'_> {
         match waiter {
             Waiter::Cancel(notice) if lost.is_empty() => self.notices.post(*notice, Instant::now()),
             Waiter::Internal | Waiter::Cancel(_) => {}
+            Waiter::Create(reply) => drop(reply.send(Ok(true))),
             Waiter::Delete(delete) => drop(delete.reply.send(Ok(true))),
             Waiter::Settle { settle, lost: mut all } => {
                 all.extend(lost.into_iter().map(|(offset, attempt)| wire::LeaseRef { offset, attempt }));
@@ -149,7 +150,8 @@ impl QueueLeader<'_> {
                 if granted.replay.is_none() {
                     leased.default_schema = default_schema(self.replica, &waiting.labels).unwrap_or_default();
                 }
-                let leased = wire::Leased { replay: granted.replay, other_groups: waiting.other_groups, ..leased };
+                let group_wait = waiting.group_wait.unwrap_or_default();
+                let leased = wire::Leased { replay: granted.replay, group_wait, ..leased };
                 self.replica.metrics.work_latency.record(waiting.since.elapsed());
                 // If the worker is gone, dropping the receipt requeues the jobs.
                 let _ = waiting.reply.send(Ok((leased, granted.batches, receipt)));

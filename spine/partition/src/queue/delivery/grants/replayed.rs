@@ -90,7 +90,8 @@ impl Grants<'_> {
         let skips = self.replay_jobs.skips.take();
         if skips.is_some() || next >= known.max(last) + SKIPPED_COUNT_MIN || (next >= replay.end && known < replay.end)
         {
-            let pass = wire::QueuePass { end: next, start: replay.first, queue_id: candidates.target.queue_id, skips };
+            let queue_id = candidates.target.queue_id;
+            let pass = wire::QueuePass { end: next, start: replay.first, queue_id, skips, ended: None };
             self.skipped.passes.push((replay.group.clone(), pass));
         }
         out
