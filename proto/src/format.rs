@@ -90,5 +90,6 @@ features! {
     20  EdgeRenames        "A renamed edge keeps its offsets, and an edge that replaces a paused one is paused."
     20  EdgeJobIds         "An edge partitions jobs without a key by their id."
     20  NewGroups          "A new worker group skips the jobs that have ended, also those of deleted groups."
+    20  MovedDeadLetters   "Open dead letters are appended again, so that retention can pass the others."
     20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
 }

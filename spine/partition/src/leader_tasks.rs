@@ -15,7 +15,7 @@ use super::{
     log::{Compactor, Holds, PolicyGate, Retention, SizeLimits, Uploader, Writer},
     metadata_sync::MetadataSync,
     queue::{
-        Joins, QueueHandle, ScheduleRunner, Scheduler, end_stranded_jobs, expire_jobs, release_joins, replay_progress,
+        DeadLetterMover, Joins, QueueHandle, ScheduleRunner, Scheduler, end_stranded_jobs, expire_jobs, release_joins, replay_progress,
     },
     term::Leading,
 };
@@ -33,6 +33,7 @@ pub(super) struct LeaderTasks {
     pub circuits: Circuits,
     pub queue: QueueHandle,
     pub joins: Arc<Joins>,
+    pub dead_letter_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl LeaderTasks {
@@ -69,6 +70,15 @@ impl LeaderTasks {
         }
         if replica.class == TopicClass::Results {
             tasks.push(("finding open pipelines", self.holds.pipelines.clone().run().boxed()));
+        }
+        if replica.class == TopicClass::Dead {
+            let mover = DeadLetterMover {
+                replica: replica.clone(),
+                leading: leading.clone(),
+                retention: self.retention.clone(),
+                handling: self.dead_letter_lock.clone(),
+            };
+            tasks.push(("moving open dead letters", mover.run().boxed()));
         }
         if replica.class == TopicClass::Jobs {
             let scheduler = || Scheduler::new(replica.clone(), leading.clone(), self.size_limits.clone());

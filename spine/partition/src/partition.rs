@@ -83,6 +83,7 @@ impl Parts {
         let (submissions, submitted) = SubmitQueue::new(replica.clone());
         let joins = Arc::new(Joins::default());
         let (queue, requests) = QueueHandle::new(replica.clone(), joins.clone());
+        let dead_letter_lock = Arc::new(tokio::sync::Mutex::new(()));
         let (closing, closed) = watch::channel(false);
 
         let proposer = Proposer::new(replica.clone(), &submissions, size_limits.clone(), policies.clone());
@@ -98,6 +99,7 @@ impl Parts {
             circuits: circuits.clone(),
             queue: queue.clone(),
             joins,
+            dead_letter_lock: dead_letter_lock.clone(),
         };
         let lead = move |leading| leader_tasks.run(&leading);
         let terms = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), lead);
@@ -124,7 +126,7 @@ impl Parts {
             reader: Reader::new(replica.clone()),
             worker_polls: growth::WorkerPolls::default(),
             time_search: TimeSearch::new(replica.clone()),
-            dead_letters: DeadLetterAdmin::new(replica.clone(), submissions.clone()),
+            dead_letters: DeadLetterAdmin::new(replica.clone(), submissions.clone(), dead_letter_lock),
             edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies),
             backup: BackupSteps::new(replica.clone(), retention.clone(), uploader.clone()),
             uploader,

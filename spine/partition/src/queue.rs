@@ -46,7 +46,10 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 pub(super) use self::{
-    admin::dead_letters::DeadLetterAdmin,
+    admin::{
+        dead_letter_mover::DeadLetterMover,
+        dead_letters::{DeadLetterAdmin, open_dead_letters},
+    },
     composition::{
         joins::{Joins, release_joins},
         scheduler::Scheduler,

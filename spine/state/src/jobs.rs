@@ -175,6 +175,15 @@ impl Jobs {
         None
     }
 
+    /// Closes the dead letter at `previous` in favour of its copy. If it is closed already, so is the copy.
+    pub(crate) fn move_dead_letter(&mut self, previous: u64, offset: u64) {
+        if self.parked.insert(previous) {
+            self.moved.put(previous, offset);
+        } else {
+            self.parked.insert(offset);
+        }
+    }
+
     fn unschedule(&mut self, due_ms: u64, offset: u64) -> bool {
         self.scheduled_offsets.remove(offset);
         self.joins.remove(offset);
@@ -305,7 +314,7 @@ impl Jobs {
         &self.parked
     }
 
-    /// In a dead-letter topic, the dead letters that were retried or dropped. They are stored as parked offsets.
+    /// In a dead-letter topic, the dead letters that were retried, dropped or moved. They are stored as parked offsets.
     pub fn handled_dead_letters(&self) -> &RoaringTreemap {
         &self.parked
     }

@@ -400,6 +400,10 @@ impl PartitionState {
         }
         let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
         self.artifacts.record(header.base_offset.0, &jobs);
+        if let Some(previous) = self.moved_dead_letter(&jobs, header) {
+            self.jobs.move_dead_letter(previous, header.base_offset.0);
+            return Bytes::new();
+        }
         if self.format >= Feature::ExpiryIndex.format() {
             self.jobs.record_expiring(header.base_offset.0, time_ms, &jobs);
         }
@@ -412,13 +416,21 @@ impl PartitionState {
             return decode_job_stamps(&batch.stamps);
         }
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?.unwrap_or_default();
+        let jobs = stamps.jobs();
         if Origin::of(&stamps).is_some() {
             self.derived.record(&stamps);
-        } else {
+        } else if self.moved_dead_letter(&jobs, &batch.header).is_none() {
             self.results.record(&stamps);
             self.handover_targets.record(&stamps, batch.header.next_offset().0);
         }
-        Ok(stamps.jobs())
+        Ok(jobs)
+    }
+
+    /// The previous offset of the dead letter that a batch appends again. Its cause was recorded there.
+    fn moved_dead_letter(&self, jobs: &[(u64, wire::JobStamp)], header: &Header) -> Option<u64> {
+        let origin = jobs.first()?.1.origin.filter(|origin| origin.due_ms == 0 && header.record_count == 1)?;
+        (self.format >= Feature::MovedDeadLetters.format() && origin.offset < header.base_offset.0)
+            .then_some(origin.offset)
     }
 
     /// State of the jobs that need special handling, such as scheduled, prioritized and withdrawn ones.

@@ -10,7 +10,7 @@ use arqon_spine_core::replay_state::{has_ended, replay_spec};
 use tokio::time::Instant;
 
 use crate::jobs::{artifacts::ArtifactRetention, join_holds::JoinHolds, pipeline_holds::PipelineHolds};
-use crate::{Replica, replay::Replay};
+use crate::{Replica, queue::open_dead_letters, replay::Replay};
 
 /// How long after its end a replay holds the results and inputs that its comparison reads.
 const COMPARISON_PERIOD_MS: u64 = 60 * 60 * 1000;
@@ -18,7 +18,7 @@ const COMPARISON_PERIOD_MS: u64 = 60 * 60 * 1000;
 /// A backup that makes no request for this long has been abandoned.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// A retention hold. It keeps records past the age and size limits, except as [`HoldKind::Unworked`] says.
+/// A retention hold. It keeps records past the age and size limits, except as its kind says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hold {
     pub kind: HoldKind,
@@ -42,6 +42,8 @@ pub(super) enum HoldKind {
     /// Jobs in a partition that has no queue group yet (*unworked*, as in `--unworked-jobs`). Trims can drop them,
     /// and so can age retention unless it is strict.
     Unworked,
+    /// Open dead letters. Trims can drop them. They never fill their topic, because that would block their queue.
+    DeadLetters,
 }
 
 impl HoldKind {
@@ -52,6 +54,7 @@ impl HoldKind {
             Self::Scheduled => "scheduled",
             Self::Artifacts => "artifacts",
             Self::Unworked => "unworked",
+            Self::DeadLetters => "dead-letters",
         }
     }
 }
@@ -73,6 +76,7 @@ impl std::fmt::Display for Hold {
                     self.floor, self.name
                 )
             }
+            HoldKind::DeadLetters => write!(f, "open dead letters starting at offset {}", self.floor),
             HoldKind::Unworked => write!(f, "jobs starting at offset {} that no worker has received", self.floor),
         }
     }
@@ -98,6 +102,7 @@ impl Hold {
                  shorten the retention of {}, or raise the size limit of {topic}",
                 self.name
             ),
+            HoldKind::DeadLetters => "close them with `arqon dead retry` or `arqon dead drop`".to_owned(),
             HoldKind::Unworked => format!(
                 "start a worker, drop some jobs with `arqon topic trim {topic}`, or let size retention drop them \
                  with `arqon topic alter {topic} --unworked-jobs drop`"
@@ -199,6 +204,10 @@ impl Holds {
         let artifacts =
             |floor| Hold { kind: HoldKind::Artifacts, name: self.replica.topic.artifacts_of.clone(), floor };
         all_holds.extend(self.artifacts.floor().map(artifacts));
+        if self.replica.class == TopicClass::Dead {
+            let first = open_dead_letters(&self.replica).min().map(Offset);
+            all_holds.extend(first.map(|floor| Hold { kind: HoldKind::DeadLetters, name: String::new(), floor }));
+        }
         let settings = self.replica.settings();
         if has_no_groups
             && self.replica.class == TopicClass::Jobs
@@ -215,18 +224,26 @@ impl Holds {
         self.non_replay_holds().into_iter().min_by_key(|hold| hold.floor)
     }
 
-    /// The hold with the lowest floor among those that also block age retention and trims.
-    pub(super) fn lowest_blocking_trim(&self) -> Option<Hold> {
-        self.non_replay_holds().into_iter().filter(|hold| hold.kind != HoldKind::Unworked).min_by_key(|hold| hold.floor)
+    /// The hold with the lowest floor among those that are of none of these kinds.
+    pub(super) fn lowest_except(&self, kinds: &[HoldKind]) -> Option<Hold> {
+        self.non_replay_holds().into_iter().filter(|hold| !kinds.contains(&hold.kind)).min_by_key(|hold| hold.floor)
     }
 
-    /// The first offset of open work, which should stay on the disks. Artifacts and replays are read from the archive.
+    /// The hold with the lowest floor among those that also block age retention.
+    pub(super) fn lowest_blocking_expiry(&self) -> Option<Hold> {
+        self.lowest_except(&[HoldKind::Unworked])
+    }
+
+    /// The hold with the lowest floor among those that also block trims.
+    pub(super) fn lowest_blocking_trim(&self) -> Option<Hold> {
+        self.lowest_except(&[HoldKind::Unworked, HoldKind::DeadLetters])
+    }
+
+    /// The first offset of open work, which should stay on the disks. Artifacts, dead letters and replays are read
+    /// from the archive.
     pub(super) fn local_floor(&self) -> Offset {
-        let open = self
-            .non_replay_holds()
-            .into_iter()
-            .filter(|hold| !matches!(hold.kind, HoldKind::Unworked | HoldKind::Artifacts));
-        open.map(|hold| hold.floor).min().unwrap_or(Offset(u64::MAX))
+        let open = self.lowest_except(&[HoldKind::Unworked, HoldKind::Artifacts, HoldKind::DeadLetters]);
+        open.map_or(Offset(u64::MAX), |hold| hold.floor)
     }
 
     /// Whether size retention may run, that is, there is no [`HoldKind::Unworked`] hold.

@@ -262,6 +262,12 @@ impl Retention {
         self.timestamp_of(self.replica.services.held_time_ms().saturating_sub(age_ms))
     }
 
+    /// Whether only holds keep a batch with this timestamp from expiring.
+    pub(crate) fn is_past_age(&self, time_ms: u64) -> bool {
+        let (age_ms, _) = self.limits(&self.replica.settings());
+        age_ms.is_some_and(|age_ms| time_ms < self.cutoff_ms(age_ms))
+    }
+
     /// The timestamp before which all batches were written before `time_ms`.
     fn timestamp_of(&self, time_ms: u64) -> u64 {
         let replica = &self.replica;
@@ -360,7 +366,7 @@ impl Retention {
         let (age_ms, size) = self.limits(&self.replica.settings());
         // The local log does not show the age of events that are only in the archive.
         let age_ms = age_ms.filter(|_| !self.replica.is_remote(self.replica.log_start()));
-        let floor = self.holds.lowest_blocking_trim().map_or(Offset(u64::MAX), |hold| hold.floor);
+        let floor = self.holds.lowest_blocking_expiry().map_or(Offset(u64::MAX), |hold| hold.floor);
         let point =
             self.end_of_log().filter(|end| end.1 <= floor && age_ms.is_some_and(|age| self.has_expired(*end, age)));
         let point = point.or_else(|| self.retention_point(age_ms, size, floor));

@@ -21,7 +21,7 @@ use arqon_proto::{Batch, DecodeError, Offset, TopicClass, records};
 use arqon_spine_core::error::{Error, ErrorKind, error};
 use tokio::sync::Notify;
 
-use super::Holds;
+use super::{Holds, holds::HoldKind};
 use crate::Replica;
 
 /// The limits are checked again after this many bytes of new records.
@@ -104,7 +104,7 @@ impl SizeLimits {
         if limit == 0 {
             return None;
         }
-        let hold = self.holds.lowest()?;
+        let hold = self.holds.lowest_except(&[HoldKind::DeadLetters])?;
         // What size retention would delete if there were no holds.
         let (_, end) = self.replica.group.log().retention_point(0, None, Some(limit), Offset(u64::MAX))?;
         if end <= hold.floor {

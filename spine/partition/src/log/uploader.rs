@@ -172,7 +172,7 @@ impl Uploader {
         }
         match self
             .holds
-            .lowest_blocking_trim()
+            .lowest_blocking_expiry()
             .filter(|hold| index.local_start.is_some_and(|at| hold.floor.0 < at.offset))
         {
             Some(hold) => Err(overloaded(format_args!("{} still needs the archive for {hold}", self.replica.name()))),

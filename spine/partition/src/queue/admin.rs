@@ -1,5 +1,6 @@
 //! Administrative requests that wait for the next entry: deleting, pausing and resuming groups.
 
+pub(super) mod dead_letter_mover;
 pub(super) mod dead_letters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

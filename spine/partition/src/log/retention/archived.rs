@@ -96,7 +96,7 @@ impl Retention {
         let (age_ms, size_max) = self.limits(&settings);
         let cutoff_ms = age_ms.map_or(0, |age_ms| self.cutoff_ms(age_ms));
         let first_index = extents::first_index(*replica.machine.log_start().borrow());
-        let floor = self.holds.lowest_blocking_trim().map_or(u64::MAX, |hold| hold.floor.0);
+        let floor = self.holds.lowest_blocking_expiry().map_or(u64::MAX, |hold| hold.floor.0);
         let backup_floor = self.backup_floor();
         let is_expired = |extent: &Extent, later_size: u64| {
             (extent.last_time_ms < cutoff_ms || size_max.is_some_and(|size_max| later_size >= size_max))

@@ -17,6 +17,7 @@ use arqon_spine_core::{
 };
 use futures_util::future::join_all;
 use ring::digest::{Context, SHA256};
+use roaring::RoaringTreemap;
 use tokio::sync::Mutex;
 
 use crate::{
@@ -46,17 +47,27 @@ struct Retried {
     refusals: Vec<Error>,
 }
 
+/// The offsets of the open dead letters in a partition of a dead-letter topic. Takes the state lock.
+pub(crate) fn open_dead_letters(replica: &Replica) -> RoaringTreemap {
+    let start = replica.log_start().0;
+    let end = replica.group.readable().borrow().next_offset.0;
+    let mut open = RoaringTreemap::new();
+    open.insert_range(start..end.max(start));
+    open -= replica.machine.lock().state.jobs().handled_dead_letters();
+    open
+}
+
 /// The operations on a partition of a dead-letter topic.
 pub(crate) struct DeadLetterAdmin {
     replica: Arc<Replica>,
     submissions: SubmitQueue,
-    /// Serializes retrying and dropping dead letters, so that each is handled by only one request.
-    handling: Mutex<()>,
+    /// Serializes retrying, dropping and moving dead letters, so that each is handled by only one request.
+    handling: Arc<Mutex<()>>,
 }
 
 impl DeadLetterAdmin {
-    pub(crate) fn new(replica: Arc<Replica>, submissions: SubmitQueue) -> Self {
-        Self { replica, submissions, handling: Mutex::default() }
+    pub(crate) fn new(replica: Arc<Replica>, submissions: SubmitQueue, handling: Arc<Mutex<()>>) -> Self {
+        Self { replica, submissions, handling }
     }
 
     /// Lists the dead letters in this partition, and which of them are no longer open.
@@ -99,15 +110,16 @@ impl DeadLetterAdmin {
         let _guard = self.handling.lock().await;
         // A deposed leader would pass over the dead letters that it does not know, and report success.
         replica.confirm_leader().await?;
-        let log_start = replica.log_start().0;
-        let end = replica.group.readable().borrow().next_offset.0;
-        let mut open: Vec<u64> = offsets.iter().copied().filter(|offset| (log_start..end).contains(offset)).collect();
-        open.sort_unstable();
-        open.dedup();
-        {
-            let shared = replica.machine.lock();
-            open.retain(|offset| !shared.state.jobs().handled_dead_letters().contains(*offset));
+        let mut wanted = RoaringTreemap::new();
+        for mut offset in offsets.iter().copied() {
+            // It may have been moved since the caller listed it.
+            let state = &replica.machine.lock().state;
+            while state.jobs().current_offset(offset) > offset {
+                offset = state.jobs().current_offset(offset);
+            }
+            wanted.insert(offset);
         }
+        let open = Vec::from_iter(wanted & open_dead_letters(replica));
         let Retried { closed, jobs, replaced_count, refusals } = match jobs_topic {
             None => Retried { closed: open, ..Retried::default() },
             Some(topic) => self.retry_all(open, topic).await?,
