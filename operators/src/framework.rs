@@ -72,7 +72,14 @@ pub async fn run<O: Operator>(
     operator: O,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, operator.replays(), operator.replay_safe())?;
+    let queue = SdkQueue::new(
+        client,
+        &mut registration,
+        &options,
+        Batching::SINGLE,
+        operator.replays(),
+        operator.replay_safe(),
+    )?;
     run_on(SdkBus::new(client), queue, registration, options, operator, shutdown).await
 }
 
@@ -104,8 +111,7 @@ pub async fn run_rig<R: Rig>(
     rig: R,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let queue =
-        SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays(), rig.replay_safe())?;
+    let queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays(), rig.replay_safe())?;
     client.watch_stops(&options.jobs_topic, &registration.operator_id, &registration.instance).await?;
     let _hook = queue.set_silence_hook(rig.silence_hook()).await?;
     run_on(SdkBus::new(client), queue, registration, options, RigHandler(rig), shutdown).await

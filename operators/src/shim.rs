@@ -24,12 +24,7 @@ use std::{net::SocketAddr, pin::pin};
 use arqon_proto::{limits, wire};
 use arqon_sdk::{Client, Credentials, Options};
 
-use crate::{
-    Error, ExtraKeys, Metrics, RigKeys,
-    admin::Admin,
-    check_registration,
-    framework,
-};
+use crate::{Error, ExtraKeys, Metrics, RigKeys, admin::Admin, check_registration, framework};
 use operator::{ShimOperator, Worker};
 use rig::ShimRig;
 

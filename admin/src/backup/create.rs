@@ -102,6 +102,7 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     manifest.record_topic_identity(&topic);
     for (partition, &span) in (0..).zip(&spans).filter(|_| topic.class == TopicClass::Jobs.name()) {
         manifest.add_cancelled(partition, source.cancelled(partition, span).await?);
+        manifest.partitions[partition as usize].ended = Some(source.ended(partition, span.1).await?);
     }
     manifest.store(dir)?;
     progress(Progress::Copying { events: missing });

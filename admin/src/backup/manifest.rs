@@ -74,6 +74,10 @@ pub struct Partition {
     /// The offsets of the jobs that were cancelled at the start of the last run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cancelled: BTreeSet<u64>,
+    /// For a queue: the original offsets of the jobs that had ended at the start of the last run, as ascending pairs of a
+    /// first offset and the one after the last. Absent in the backups of 0.6.0 and earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<Vec<(u64, u64)>>,
     /// During a restore: the offsets of the jobs that must not run, because they may have fired.
     #[serde(skip)]
     pub fired: BTreeSet<u64>,
@@ -132,6 +136,12 @@ impl Segment {
 }
 
 impl Partition {
+    /// Whether the job that was published at `first` is known to have ended.
+    pub(super) fn has_ended(&self, first: u64) -> bool {
+        let ranges = self.ended.as_deref().unwrap_or_default();
+        ranges.get(ranges.partition_point(|(_, end)| *end <= first)).is_some_and(|(start, _)| *start <= first)
+    }
+
     pub(super) fn records(&self) -> u64 {
         self.segments.iter().map(Segment::records).sum()
     }

@@ -50,6 +50,8 @@ pub struct RestoreOptions {
     pub allow_missing: bool,
     /// Whether the jobs of an exclusive queue that may have fired run again. Otherwise they are restored as expired.
     pub refire: bool,
+    /// Whether the jobs that had ended run again. Otherwise they are restored as expired.
+    pub all_jobs: bool,
     /// The backups of restored queues whose jobs the follow-ups wait for, each with its new name if it has one.
     pub joined: Vec<(PathBuf, Option<String>)>,
 }
@@ -144,6 +146,12 @@ impl Restore {
         }
         self.check_key_order(&target, progress)?;
         let mut manifest = manifest.clone();
+        if self.options.all_jobs || target.exclusive || config.exclusive {
+            // In an exclusive queue, `refire` decides.
+            manifest.partitions.iter_mut().for_each(|saved| saved.ended = None);
+        } else if target.class == TopicClass::Jobs.name() {
+            check_ended_jobs(&manifest)?;
+        }
         let mut fired = BTreeSet::new();
         // An exclusive queue has one partition.
         if let Some(saved) = manifest.partitions.first_mut().filter(|_| target.exclusive || config.exclusive) {
@@ -402,6 +410,18 @@ fn retention_bytes(manifest: &Manifest) -> u64 {
         kept if kept > 0 && kept <= largest => largest + LOG_OVERHEAD,
         kept => kept,
     }
+}
+
+/// Refuses the backup of a queue that does not say which jobs have ended.
+fn check_ended_jobs(manifest: &Manifest) -> Result<(), Error> {
+    let is_unknown = |saved: &Partition| saved.ended.is_none() && saved.records() > 0;
+    if manifest.settings.config.class == TopicClass::Jobs.name() && manifest.partitions.iter().any(is_unknown) {
+        return Err(Error::failed(
+            "the backup is from 0.6.0 or earlier, and does not record which jobs have ended; update it with `arqon topic \
+             backup`, pass --all-jobs to run all its jobs again, or restore it to an events topic with --as",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks that the topic, which may have existed before, can hold the backup.

@@ -1,9 +1,11 @@
 //! Requests to the topic being backed up or restored. They carry its ID, so that a topic re-created under the same name
 //! is not mistaken for it.
 
-use arqon_proto::{Batch, wire};
+use std::collections::BTreeSet;
+
+use arqon_proto::{Batch, limits, wire};
 use arqon_sdk::Client;
-use wire::{frame::Body, list_offsets::At};
+use wire::{JobState, frame::Body, list_offsets::At};
 
 use crate::Error;
 
@@ -79,6 +81,36 @@ impl<'a> TopicClient<'a> {
             all.extend(page.offsets.into_iter().filter(|offset| *offset < end));
         }
         Ok(all)
+    }
+
+    /// The ranges of offsets before `end` at which no open job was published.
+    pub(super) async fn ended(&self, partition: u32, end: u64) -> Result<Vec<(u64, u64)>, Error> {
+        let states = [JobState::Scheduled, JobState::Waiting, JobState::Running, JobState::Retrying];
+        let mut open = BTreeSet::new();
+        let mut cursor = Some(end);
+        while cursor.is_some_and(|before| before > 0) {
+            let request = wire::ListJobs {
+                topic: self.topic.topic.clone(),
+                partition,
+                states: states.map(i32::from).to_vec(),
+                limit: limits::JOB_LIST_COUNT_MAX,
+                cursor,
+                end: Some(end),
+                ..Default::default()
+            };
+            let (Body::JobList(page), _) = self.client.request(Body::ListJobs(request), Vec::new()).await? else {
+                return Err(Error::failed("unexpected response to ListJobs").at(self.location(partition)));
+            };
+            open.extend(page.jobs.iter().map(|job| job.offset));
+            cursor = page.cursor;
+        }
+        let mut ended = Vec::new();
+        let mut next = 0;
+        for offset in open.into_iter().chain([end]) {
+            ended.extend((next < offset).then_some((next, offset)));
+            next = offset + 1;
+        }
+        Ok(ended)
     }
 
     /// Cancels the job at `offset`, unless it has already finished.

@@ -25,8 +25,7 @@ impl Shared {
     pub(super) fn deliver(self: &Arc<Self>, partition: u32, slot_count: usize, response: (wire::Leased, Bytes)) {
         self.admission.update(&self.topic, partition, &response.0);
         let can_complete = response.0.can_complete;
-        let (wire::Leased { leases: mut granted, queue_id, replay, default_schema, .. }, payload) =
-            response;
+        let (wire::Leased { leases: mut granted, queue_id, replay, default_schema, .. }, payload) = response;
         if granted.is_empty() {
             return self.slots.add_permits(slot_count);
         }

@@ -162,7 +162,10 @@ impl GroupApi {
         check_tenant("group", &group)?;
         let topic = self.router.current_topic(&session.tenant, &name)?;
         if topic.config.class != TopicClass::Jobs.name() {
-            return Err(invalid("topic", format!("{name} is not a queue; a consumer group starts with its first member")));
+            return Err(invalid(
+                "topic",
+                format!("{name} is not a queue; a consumer group starts with its first member"),
+            ));
         }
         self.router.metadata.published().state.require_feature(Feature::NewGroups)?;
         let (topic, group) = (&topic, &group);

@@ -15,7 +15,8 @@ use super::{
     log::{Compactor, Holds, PolicyGate, Retention, SizeLimits, Uploader, Writer},
     metadata_sync::MetadataSync,
     queue::{
-        DeadLetterMover, Joins, QueueHandle, ScheduleRunner, Scheduler, end_stranded_jobs, expire_jobs, release_joins, replay_progress,
+        DeadLetterMover, Joins, QueueHandle, ScheduleRunner, Scheduler, end_stranded_jobs, expire_jobs, release_joins,
+        replay_progress,
     },
     term::Leading,
 };

@@ -449,8 +449,7 @@ impl PartitionState {
             // Other groups pass over a job that is cancelled while one has it, before its result is written.
             return self.live_queues().all(|(_, queue)| !queue.is_outstanding(offset));
         }
-        self.log_start.is_some_and(|start| offset < start.offset)
-            || self.is_settled_by_groups(offset)
+        self.log_start.is_some_and(|start| offset < start.offset) || self.is_settled_by_groups(offset)
     }
 
     /// Whether all groups have settled the job at this current offset. Without any group: whether the deleted ones had.

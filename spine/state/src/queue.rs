@@ -31,8 +31,8 @@ use arqon_proto::{
     DecodeError, Feature, WorkRequestId,
     lifecycle::SAMPLE_OFFSET_FIRST,
     wire::{
-        ControlRecord, JobEnd, JobEndKind, JobReport, LeaseState, OffsetRange, OffsetSet, PendingState, PriorityNext, QueueState,
-        ReplaySkips, queue_command::Command,
+        ControlRecord, JobEnd, JobEndKind, JobReport, LeaseState, OffsetRange, OffsetSet, PendingState, PriorityNext,
+        QueueState, ReplaySkips, queue_command::Command,
     },
 };
 

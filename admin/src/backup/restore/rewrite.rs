@@ -5,6 +5,7 @@
 //! | a delay or TTL, relative to when the job was published | an absolute due or expiry time |
 //! | a scheduled job, and the copies written when it came due | one job id for all, and the copies are expired, so it runs once |
 //! | a cancelled job | expired, so that no worker starts it before the restore has cancelled it |
+//! | a job that has ended | expired, unless the restore is to run all jobs |
 //! | a job that may have fired | expired, unless the restore is to fire it again |
 //! | a job id that was used again after its deduplication window | the id with a suffix, so the job is not taken for a duplicate |
 //! | a job of a fair queue that takes its submitter's turns | a fairness key for that submitter |
@@ -163,6 +164,7 @@ impl<'a> Rewriter<'a> {
         if is_copy
             || is_distant_duplicate
             || self.saved.cancelled.contains(&offset)
+            || self.saved.has_ended(first)
             || self.saved.fired.contains(&offset)
         {
             expires_ms = EXPIRED_MS;

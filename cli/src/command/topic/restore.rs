@@ -31,6 +31,9 @@ pub struct RestoreArgs {
     /// Accept jobs whose artifacts or joined jobs are not in the backup; those that cannot run are restored as expired
     #[arg(long)]
     allow_missing: bool,
+    /// Also run the jobs that had ended before the backup, instead of restoring them as expired
+    #[arg(long)]
+    all_jobs: bool,
     /// Run the jobs of an exclusive queue that may have fired, instead of restoring them as expired
     #[arg(long)]
     refire: bool,
@@ -56,6 +59,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         allow_unfinished: args.unfinished,
         allow_missing: args.allow_missing,
         refire: args.refire,
+        all_jobs: args.all_jobs,
         joined: joined.collect(),
     };
     let bars = Bars::new();

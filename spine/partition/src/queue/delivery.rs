@@ -20,5 +20,5 @@ pub(super) mod schema_routing;
 pub(super) mod spread_gate;
 pub(super) mod waiting;
 mod wakeups;
-pub(super) mod working_groups;
 pub(super) mod withholding;
+pub(super) mod working_groups;

@@ -35,7 +35,8 @@ use super::{
         job_log, steps,
     },
     requests::{
-        AddGroup, Cancel, DeleteGroup, Labels, Pause, PollKind, Presence, Request, Settle, SettleKind, WorkReply, WorkRequest,
+        AddGroup, Cancel, DeleteGroup, Labels, Pause, PollKind, Presence, Request, Settle, SettleKind, WorkReply,
+        WorkRequest,
     },
     rig::{Clearance, RigRequest, await_lost_pulse},
 };
@@ -91,7 +92,17 @@ impl QueueHandle {
     /// Creates the handle, and the receiver for the queue task.
     pub(crate) fn new(replica: Arc<Replica>, joins: Arc<Joins>) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUEST_COUNT_MAX);
-        (Self { replica, requests, joins, holds: Arc::default(), spread_gate: Arc::default(), new_groups: Arc::default() }, receiver)
+        (
+            Self {
+                replica,
+                requests,
+                joins,
+                holds: Arc::default(),
+                spread_gate: Arc::default(),
+                new_groups: Arc::default(),
+            },
+            receiver,
+        )
     }
 
     /// Leases jobs to a worker, waiting up to `wait_ms` for some. The returned batches may also contain other jobs.
