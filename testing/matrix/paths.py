@@ -100,6 +100,8 @@ def second_group(run):
     """Both groups exist, and the one that only acknowledges is far ahead."""
     run.create_queue()
     run.submit_all()
+    for group in "workers", "audit":
+        run.arqon("group", "create", run.jobs, group)
     with run.bus.worker(run.jobs, group="workers", parallelism=1, labels=["gpu"]) as worker:
         next(iter(worker)).put_back()
     with run.bus.worker(run.jobs, group="audit", parallelism=1, labels=["gpu"]) as worker:
@@ -188,6 +190,7 @@ def archive(run):
     run.use(run.clusters.archived)
     direct(run, answer_unfired if run.queue_kind == "exclusive" else partial(workers.operator, group="first"))
     run.wait_until(is_remote)
+    run.arqon("group", "create", run.jobs, "workers", "--all-jobs")
     run.work(rounds=2)
 
 

@@ -98,7 +98,8 @@ impl<'a> TopicClient<'a> {
                 end: Some(end),
                 ..Default::default()
             };
-            let (Body::JobList(page), _) = self.client.request(Body::ListJobs(request), Vec::new()).await? else {
+            let (Body::JobList(page), _) = self.client.request(Body::ListJobs(Box::new(request)), Vec::new()).await?
+            else {
                 return Err(Error::failed("unexpected response to ListJobs").at(self.location(partition)));
             };
             open.extend(page.jobs.iter().map(|job| job.offset));

@@ -65,6 +65,7 @@ fn a_command_with_pass_token_uploads_an_artifact_that_its_result_references() {
     let answer = result["headers"]["arqonbus-artifacts"].as_str().unwrap();
     assert_eq!(succeed(&mut cluster.arqon(&["artifact", "get", answer]), b""), "BELLS");
 
+    succeed(&mut cluster.arqon(&["group", "create", "demo.jobs", "other", "--all-jobs"]), b"");
     let without = ["work", "demo.jobs", "--group", "other", "--until-empty", "--retry-delay", "10ms", "--exec", &exec];
     let output = run(&mut cluster.arqon(&without), b"");
     let stderr = String::from_utf8_lossy(&output.stderr);

@@ -72,6 +72,11 @@ impl Backup {
         documents(&mut cluster.arqon(&args), b"").remove(0)
     }
 
+    fn restore_all_jobs(&self, cluster: &Cluster, topic: &str) -> Value {
+        let args = ["topic", "restore", &self.text(), "--as", topic, "--all-jobs", "--json"];
+        documents(&mut cluster.arqon(&args), b"").remove(0)
+    }
+
     /// Runs a backup that must exit with `code`, and returns its error.
     fn rejected(&self, cluster: &Cluster, topic: &str, code: i32) -> String {
         fail(&mut cluster.arqon(&["topic", "backup", topic, "--out", &self.text()]), b"", code)
@@ -448,6 +453,34 @@ fn restored_jobs_keep_their_times_and_cancelled_ones_do_not_run() {
     cluster.stop();
 }
 
+#[test]
+fn a_restore_runs_only_the_jobs_that_had_not_ended() {
+    let (cluster, folder) = queues();
+    let backup = Backup(folder.path().join("backup"));
+    let run = |queue: &str| {
+        let ran = folder.path().join(queue);
+        let exec = format!("echo $(cat) >> {}", ran.display());
+        succeed(&mut cluster.arqon(&["work", queue, "--group", "g", "--until-empty", "--exec", &exec]), b"");
+        let mut jobs = Vec::from_iter(fs::read_to_string(ran).unwrap().lines().map(str::to_owned));
+        jobs.sort();
+        jobs
+    };
+    json_of(&cluster, "publish b.jobs", "done");
+    json_of(&cluster, "publish b.jobs --delay 1ms", "done-late");
+    // The next run must notice that these jobs have ended since.
+    backup.run(&cluster, "b.jobs");
+    work(&cluster, "b", 2);
+    json_of(&cluster, "publish b.jobs", "open");
+    json_of(&cluster, "publish b.jobs --delay 1ms", "open-late");
+    printed(&cluster, "consume b.jobs --from earliest --limit 6", 0);
+    backup.run(&cluster, "b.jobs");
+    assert_eq!(backup.restore(&cluster, "c.jobs")["written"], 6);
+    assert_eq!(run("c.jobs"), ["open", "open-late"]);
+    backup.restore_all_jobs(&cluster, "d.jobs");
+    assert_eq!(run("d.jobs"), ["done", "done-late", "open", "open-late"]);
+    cluster.stop();
+}
+
 /// Runs the waiting jobs of a queue, and returns all its results.
 fn work(cluster: &Cluster, queue: &str, count: usize) -> String {
     printed(cluster, &format!("work {queue}.jobs --group g --exec cat --limit {count}"), 0);
@@ -463,9 +496,10 @@ fn stored_backups_of_versions_4_and_5_are_restored() {
     {
         let backup = Backup(fixtures.join(format!("topic-backup-v{version}")));
         let jobs = format!("{queue}.jobs");
-        assert_eq!(backup.restore(&cluster, &jobs)["paused_schedules"], schedules);
+        assert!(backup.not_restored(&cluster, &jobs).contains("--all-jobs"));
+        assert_eq!(backup.restore_all_jobs(&cluster, &jobs)["paused_schedules"], schedules);
         assert_eq!(work(&cluster, queue, 3), "model\nmember\nmerge\n");
-        assert_eq!(backup.restore(&cluster, &jobs)["paused_schedules"], json!([]));
+        assert_eq!(backup.restore_all_jobs(&cluster, &jobs)["paused_schedules"], json!([]));
         let topic = json_of(&cluster, &format!("topic describe {jobs}"), "");
         assert_eq!(topic["attempts_max"], 2);
         assert_eq!(topic["queue"]["concurrency"] == 3, version == 5, "{topic}");
@@ -496,8 +530,9 @@ fn large_payloads_large_results_and_artifacts_outlive_their_queue() {
     printed(&cluster, "topic delete b.artifacts --yes", 0);
     let late = Backup(folder.path().join("late"));
     assert!(printed(&cluster, &format!("topic backup b.jobs --out {}", late.text()), 0).contains("lacks 2 artifacts"));
-    assert!(late.not_restored(&cluster, "d.jobs").contains("--allow-missing"));
-    printed(&cluster, &format!("topic restore {} --as d.jobs --allow-missing", late.text()), 0);
+    let restore = format!("topic restore {} --as d.jobs --all-jobs", late.text());
+    assert!(printed(&cluster, &restore, 1).contains("--allow-missing"));
+    printed(&cluster, &format!("{restore} --allow-missing"), 0);
 
     jobs.restore(&cluster, "c.jobs");
     results.restore(&cluster, "c.archive");

@@ -35,7 +35,9 @@ fn joined(cluster: &Cluster) -> Vec<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_ends_at_its_first_result_and_not_at_the_first_acknowledgement() {
     let (cluster, _folder) = queues();
-    // These groups get their first job in one partition, and count in all three.
+    for group in ["main", "idle", "default"] {
+        text(&cluster, &format!("group create a.jobs {group}"), "");
+    }
     text(&cluster, "publish a.jobs", "first\n");
     ["main", "idle"].into_iter().for_each(|group| work(&cluster, "a.jobs", group, 1, "cat"));
     text(&cluster, "publish a.jobs --then b.jobs --join-id run", &"job\n".repeat(9));
@@ -169,6 +171,7 @@ fn cancelling_a_job_that_only_one_of_two_groups_has_run_is_a_change() {
     text(&cluster, "topic create a.jobs --partitions 1", "");
     text(&cluster, "publish a.jobs", "first\nsecond\n");
     work(&cluster, "a.jobs", "main", 2, "cat");
+    text(&cluster, "group create a.jobs slow --all-jobs", "");
     work(&cluster, "a.jobs", "slow", 1, "cat");
     assert_eq!(json_of(&cluster, "job cancel a.jobs/0/1", "")["changed"], true);
     assert_eq!(json_of(&cluster, "job cancel a.jobs/0/1", "")["changed"], false);
@@ -206,5 +209,22 @@ fn a_job_that_a_schema_refuses_is_named_and_the_others_are_retried() {
         assert_eq!(listed(&cluster, &format!("{topic} --state open")).len(), 2);
     }
     assert_eq!(json_of(&cluster, "dead drop dead.jobs --yes", "")["count"], 1);
+    cluster.stop();
+}
+
+#[test]
+fn a_worker_under_another_group_name_runs_no_finished_job() {
+    let (cluster, _folder) = queues();
+    let run = |group: &str| text(&cluster, &format!("work a.jobs --group {group} --until-empty --exec cat"), "");
+    text(&cluster, "publish a.jobs", "1\n2\n3\n");
+    assert_eq!(run("script").matches(": done").count(), 3);
+    for group in ["renamed", "renamed-again"] {
+        text(&cluster, "publish a.jobs", "job\n");
+        assert_eq!(run(group).matches(": done").count(), 1, "{group}");
+    }
+    assert_eq!(json_of(&cluster, "group create a.jobs audit --all-jobs", "")["partitions"], 3);
+    assert_eq!(run("audit").matches(": done").count(), 5);
+    assert!(text(&cluster, "group create a.jobs audit", "").contains("already exists"));
+    fail(&mut cluster.arqon(&["group", "create", "a.jobs", "audit", "--all-jobs"]), b"", 1);
     cluster.stop();
 }

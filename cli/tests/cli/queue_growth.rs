@@ -159,6 +159,7 @@ fn a_group_that_starts_after_a_spread_runs_all_jobs_whatever_their_priority() {
     succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
     succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
     publish("high");
+    succeed(&mut arqon("group create a.jobs new --all-jobs"), b"");
     assert_eq!(documents(&mut arqon("work a.jobs --group new --until-empty --exec cat --json"), b"").len(), 4);
 }
 

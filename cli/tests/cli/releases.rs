@@ -190,7 +190,7 @@ fn check_topic_backups(bus: &Bus, minor: u32) {
     let recordings = recordings(&bus.path("recorded.jsonl"));
     let recorded = |start: &str| &recordings.iter().find(|(command, _)| command.starts_with(start)).unwrap().1;
     for topic in ["orders", "a.jobs"] {
-        succeed(bus.arqon("topic restore --allow-missing").arg(bus.path("topics").join(topic)), b"");
+        succeed(bus.arqon("topic restore --allow-missing --all-jobs").arg(bus.path("topics").join(topic)), b"");
         let content = |event: &Value| {
             json!([event["partition"], event["key"], event["schema"], event["payload"], event["headers"]["shop"]])
         };

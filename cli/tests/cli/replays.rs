@@ -323,6 +323,7 @@ fn a_replay_is_repeated_from_its_manifest() {
     // versions.
     succeed(&mut cluster.arqon(&["work", "genesis.jobs", "--group", "audit", "--exec", "wc -c", "--limit", "4"]), b"");
     succeed(&mut cluster.arqon(&["job", "cancel", "genesis.jobs/0/4"]), b"");
+    succeed(&mut cluster.arqon(&["group", "create", "genesis.jobs", "genesis", "--all-jobs"]), b"");
     let _old = worker(&cluster, folder.path(), "1", "");
     let results = ["consume", "genesis.results", "--from", "earliest", "--limit", "9", "--json"];
     assert_eq!(documents(&mut cluster.arqon(&results), b"").len(), 9);

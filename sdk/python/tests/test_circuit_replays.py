@@ -154,7 +154,7 @@ def test_a_job_is_one_case_however_often_it_is_in_the_log(circuit: Circuit, bus:
     assert [step["jobs"] for step in diff.steps] == [3, 1]
 
 
-def test_incomplete_or_ambiguous_history_is_unjudged(circuit: Circuit, bus: BusClient) -> None:
+def test_incomplete_or_ambiguous_history_is_unjudged(circuit: Circuit, bus: BusClient, local_bus: LocalBus) -> None:
     circuit.apply(
         work=("a.jobs", "a.results", {"operator": circuit["a"]}),
         forward=("a.results", "idle.jobs", {"when": "data.n == 1", "job_options": "drop"}),
@@ -164,6 +164,7 @@ def test_incomplete_or_ambiguous_history_is_unjudged(circuit: Circuit, bus: BusC
     circuit.publish("a.jobs", range(3))
     circuit.wait_for("a.results", 3)
     circuit.wait_for("idle.jobs", 1)
+    local_bus.run("group", "create", circuit["a.jobs"], "second", "--all-jobs")
     with bus.worker(circuit["a.jobs"], group="second") as worker:
         job = worker.next(WAIT)
         assert job

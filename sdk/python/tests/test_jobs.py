@@ -138,7 +138,9 @@ def test_submit_requires_a_jobs_topic(bus: BusClient, topic: str) -> None:
     assert bus.offset_at(topic, 0, "latest") == 0
 
 
-def test_a_paused_group_waits_and_others_do_not(bus: BusClient, jobs: str) -> None:
+def test_a_paused_group_waits_and_others_do_not(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+    for group in "slow", "other":
+        local_bus.run("group", "create", jobs, group)
     bus.pause_queue(jobs, "slow")
     bus.submit(jobs, b"one")
     with bus.worker(jobs, group="slow") as slow, bus.worker(jobs, group="other") as other:

@@ -135,7 +135,11 @@ def test_each_rerun_retries_once_with_its_own_options(bus: BusClient, jobs: str)
         assert all("arqonbus-delay-ms" in job.headers for job in stored)
 
 
-def test_a_point_ends_at_its_first_result_or_when_all_groups_have_settled_it(bus: BusClient, jobs: str) -> None:
+def test_a_point_ends_at_its_first_result_or_when_all_groups_have_settled_it(
+    bus: BusClient, jobs: str, local_bus: LocalBus
+) -> None:
+    for group in "audit", "default":
+        local_bus.run("group", "create", jobs, group)
     sweep = bus.map(jobs, numbers(3), name="groups")
     with bus.worker(jobs, group="audit") as audit, bus.worker(jobs) as worker:
         audited, worked = ({job.event.offset: job for job in islice(it, 3)} for it in (audit, worker))

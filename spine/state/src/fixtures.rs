@@ -802,3 +802,18 @@ fn format_20_matches_its_fixture() {
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.format(), state.rig().status().open.len()), (20, 1));
 }
+
+#[test]
+fn ended_jobs_of_format_20_match_their_fixture() {
+    let raise = |format| commands("", vec![Command::RaiseFormat(wire::RaiseFormatCommand { format })]);
+    let deleted = |format| {
+        let ack = Command::Ack(wire::QueueAck { ranges: ranges_of([(0, 1), (2, 1)]) });
+        let grant = QueueGrant { ranges: ranges_of([(0, 1), (1, 1), (2, 1)]), ..Default::default() };
+        after([raise(format), commands("g", vec![Command::Grant(grant), ack, Command::Delete(wire::QueueDelete {})])])
+    };
+    assert!(!deleted(19).has_had_groups());
+    let bytes = state_fixture("partition-state-v20-ended-jobs.bin", &deleted(20).checkpoint());
+    assert_eq!(bytes, deleted(20).checkpoint());
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!([0, 1, 2, 3].map(|job| state.is_settled(job)), [true, false, true, false]);
+}

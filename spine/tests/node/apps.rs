@@ -194,6 +194,7 @@ async fn a_pipeline_finishes_on_its_version_which_can_then_stop() {
     app.gets_nothing(A1, LiveJobs::Draining).await;
     assert!(app.gets_nothing(A3, LiveJobs::NotPromoted).await.contains("`arqon app release search@3`"));
     app.runs(A2, "new").await;
+    app.cluster.create_group("b.jobs", "logger").await;
     app.takes(wire::Work { group: "logger".into(), operator_id: String::new(), ..work(B1) }, "second").await;
     app.gets_nothing(B2, LiveJobs::All).await;
     app.fails(B1, "second").await;
@@ -327,6 +328,7 @@ async fn a_removed_tasks_step_is_left_to_a_worker_outside_the_app() {
     app.submit("b.jobs", step("waiting", "1")).await;
     // This creates the app's group, so that a job has not ended once the other group has settled it.
     app.fails(B1, "seen").await;
+    app.cluster.create_group("b.jobs", "other").await;
     let outsider = wire::Work { group: "other".into(), operator_id: String::new(), ..work(B1) };
     let seen = app.takes(outsider.clone(), "seen").await;
     app.client.request(Body::Ack(seen), &[]).await.unwrap();

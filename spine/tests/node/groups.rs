@@ -1,4 +1,4 @@
-//! Deleting a worker group from all partitions of a topic.
+//! Starting and deleting a worker group in all partitions of a topic.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire;
@@ -66,6 +66,29 @@ async fn a_group_is_deleted_from_all_partitions_through_any_node() {
     assert_eq!(delete(&cluster, 1, "g", true, &admin).await.unwrap(), 2);
     assert_eq!(known(&cluster, 2, "g").await, 0);
     assert_eq!(delete(&cluster, 2, "g", true, &admin).await.unwrap_err().code(), tonic::Code::NotFound);
-    assert_eq!(take(&cluster, 0, "g").await.attempt, 1, "a new group with the same name starts from scratch");
+    assert_eq!(take(&cluster, 0, "g").await.attempt, 1, "a new group with the same name has no attempts yet");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_group_waits_in_all_partitions_while_another_is_busy_in_one() {
+    let cluster = Cluster::start(3).await;
+    cluster.create(0, TOPIC, 3).await.unwrap();
+    take(&cluster, 0, "g").await;
+    let mut client = cluster.connect(cluster.leader_of(0, TOPIC, 1).await, &cluster.admin()).await;
+    client.produce(TOPIC, 1, batch(&["job"])).await.unwrap();
+    let work = wire::Work {
+        topic: TOPIC.into(),
+        partition: 1,
+        group: "new".into(),
+        worker: "w".into(),
+        jobs_max: 1,
+        ..Default::default()
+    };
+    let (refused, _) = client.work(work).await.unwrap();
+    assert!(refused.leases.is_empty() && refused.group_wait.contains("arqon group create a.jobs new"), "{refused:?}");
+    cluster.create_group(TOPIC, "new").await;
+    assert_eq!((known(&cluster, 0, "g").await, known(&cluster, 0, "new").await), (3, 3));
+    assert_eq!((take(&cluster, 1, "new").await.offset, take(&cluster, 1, "g").await.offset), (0, 0));
     cluster.shutdown().await;
 }

@@ -195,6 +195,9 @@ async fn added_partitions_open_with_the_pauses_and_groups_once_the_concurrency_l
     queue.sdk.configure_queue(JOBS, limit).await.unwrap();
     queue.submit(NewEvent::new("1")).await;
     queue.submit(NewEvent::new("2")).await;
+    for group in ["g", "h"] {
+        queue.cluster.create_group(JOBS, group).await;
+    }
     let running = [queue.lease(0, "g").await, queue.lease(0, "h").await];
     assert_eq!(running[0].leases.len(), 2);
     queue.sdk.pause_queue(JOBS, Some("h")).await.unwrap();
@@ -244,6 +247,7 @@ async fn a_group_that_starts_after_the_spread_runs_the_jobs_of_a_moved_key_in_or
     assert_eq!(queue.submit(ordered().header(PARENT_HEADER, PARENT)).await, (3, 0));
     assert_eq!(queue.lease(3, "g").await.leases.len(), 1, "this group has run the earlier job");
 
+    queue.cluster.create_group(JOBS, "late").await;
     let earlier = queue.lease(0, "late").await;
     assert_eq!(queue.lease(3, "late").await.leases, [], "even a child waits for its key");
     // The earlier job could be waiting for either of these.

@@ -398,6 +398,12 @@ impl Cluster {
         Ok(response.into_inner())
     }
 
+    /// Adds a worker group that gets all retained jobs.
+    pub async fn create_group(&self, topic: &str, group: &str) {
+        let request = wire::CreateGroupRequest { topic: topic.into(), group: group.into(), all_jobs: true };
+        self.control(0).await.create_group(authorized(request, &self.admin())).await.unwrap();
+    }
+
     /// The node that leads a partition, as an index.
     pub async fn leader_of(&self, via: usize, topic: &str, partition: usize) -> usize {
         let mut client = self.connect(via, &self.admin()).await;

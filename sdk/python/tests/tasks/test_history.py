@@ -12,7 +12,7 @@ import pyarrow
 from arqonbus import BusClient
 
 
-def test_each_job_has_one_row_however_it_ended(bus, jobs, tmp_path):
+def test_each_job_has_one_row_however_it_ended(bus, local_bus, jobs, tmp_path):
     assert pyarrow.table(bus.history(jobs)).num_rows == 0
     for name in "good", "good", "bad", "acked":
         bus.submit(jobs, {"name": name}, job_id=name)
@@ -21,6 +21,7 @@ def test_each_job_has_one_row_however_it_ended(bus, jobs, tmp_path):
     bus.submit(jobs, {"name": "delayed"}, delay=0.01)
     bus.register_operator("historian", version="4")
     for group in "first", "second":
+        local_bus.run("group", "create", jobs, group, "--all-jobs")
         with bus.worker(jobs, group=group, operator_id="historian") as worker:
             for job in islice(worker, 4):
                 name = job.json()["name"]

@@ -54,6 +54,7 @@ async fn a_stuck_job_adds_nothing_to_the_ready_jobs_of_its_group() {
     jobs.ack(ack(&leases[3..])).await.unwrap();
     jobs.nack(nack(&leases[1..2], 3_600_000)).await.unwrap();
     jobs.nack(nack(&leases[2..3], 0)).await.unwrap();
+    jobs.add_group("other", true).await.unwrap();
     jobs.work(wire::Work { group: "other".into(), ..work(1, 20_000) }, None).await.unwrap();
     assert_eq!(depths(&jobs).await, [("g".into(), [6, 1, 1, 1]), ("other".into(), [104, 1, 0, 11])]);
 

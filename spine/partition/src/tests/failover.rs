@@ -92,6 +92,7 @@ async fn leases_survive_a_change_of_leader_and_no_job_is_handed_out_twice() {
     let held = take(&jobs, 4).await;
     let short = wire::Work { lease_ms: 1_500, ..work(1, 0) };
     let (short, _) = jobs.work(short, None).await.unwrap();
+    jobs.add_group("idle", true).await.unwrap();
     let waiting = {
         let other_group = wire::Work { group: "idle".into(), ..work(1, 30_000) };
         let jobs = jobs.clone();

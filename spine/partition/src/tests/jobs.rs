@@ -409,6 +409,7 @@ async fn a_cancelled_job_is_not_delivered_to_any_group() {
         jobs.work(request, None).await.unwrap().0.leases.iter().map(|lease| lease.offset).collect::<Vec<_>>()
     };
     assert_eq!(ask("second", 1).await, [0]);
+    jobs.add_group("g", true).await.unwrap();
     let held = take(&jobs, 3).await;
     result_of(&answers, &held[2]).await.unwrap();
     assert!(jobs.ack(ack(&held[2..])).await.unwrap().lost.is_empty());
@@ -417,6 +418,7 @@ async fn a_cancelled_job_is_not_delivered_to_any_group() {
         let is_done = async || describe(&jobs, offset).await.state() == JobState::Done;
         timeout(TIMEOUT, async { while !is_done().await {} }).await.expect("the job is done once its result is stored");
     }
+    jobs.add_group("third", true).await.unwrap();
     assert_eq!((ask("second", 4).await, ask("third", 4).await), (vec![3], vec![0, 3]));
     let mut stored = results(&answers).await;
     stored.sort();
@@ -570,6 +572,7 @@ async fn a_paused_group_holds_retention_once_it_has_polled() {
     jobs.pause(&wire::QueuePause { group: "late".into(), paused: true }).await.unwrap();
     let late = |wait_ms| jobs.work(wire::Work { group: "late".into(), ..work(1, wait_ms) }, None);
     assert!(late(0).await.unwrap().0.leases.is_empty());
+    jobs.add_group("g", false).await.unwrap();
     assert!(jobs.ack(ack(&take(&jobs, 1).await)).await.unwrap().lost.is_empty());
     assert!(jobs.full_status().holders.iter().any(|holder| holder.name == "late" && holder.floor == 0));
     assert_eq!(describe(&jobs, 0).await.state(), JobState::Waiting);
@@ -606,6 +609,7 @@ async fn a_job_that_expires_for_one_group_keeps_running_in_another() {
     put(&jobs, [brief.clone(), brief, job("plain", "", &[])]).await;
     let begun = take(&jobs, 2).await;
     cluster.shared.now_ms.store(NOW + 2_000, Ordering::Relaxed);
+    jobs.add_group("late", true).await.unwrap();
     let (late, _) = jobs.work(wire::Work { group: "late".into(), ..work(9, 20_000) }, None).await.unwrap();
     assert_eq!(late.leases.len(), 1);
     assert!(cancel(&jobs, 1).await.unwrap().cancelled);

@@ -463,6 +463,9 @@ async fn jobs_read_from_disk_reach_two_groups_complete_and_in_order() {
         jobs.produce(produce_to(JOBS), batch_of(payloads, None)).await.unwrap();
     }
     assert!(!jobs.group().log().is_recent(arqon_proto::Offset(0)));
+    for group in ["g", "h"] {
+        jobs.add_group(group, false).await.unwrap();
+    }
     let mut seen = [0, 0];
     while seen[0] < count as u64 {
         for (group, next) in ["g", "h"].into_iter().zip(&mut seen) {

@@ -49,6 +49,7 @@ async fn run(seed: u64) {
     let mut forbidden = BTreeSet::new();
     put(&jobs, [job("first", "", &[])]).await;
     for group in &mut groups {
+        jobs.add_group(group.name, false).await.unwrap();
         group.take(&jobs, 1, 20_000, &forbidden).await;
     }
     for step in 0..150 {

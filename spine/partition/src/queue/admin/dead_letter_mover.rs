@@ -124,7 +124,7 @@ impl DeadLetterMover {
             match proposed.await.map_err(|_| replica.not_leader())? {
                 Ok(proposed) => commits.push(proposed.applied()),
                 Err(NotProposed::Rejected(cause)) => return Err(replica.rejection_error(cause)),
-                Err(NotProposed::Failed(cause)) => return Err(cause),
+                Err(NotProposed::Failed(cause) | NotProposed::Blocked(cause, _)) => return Err(cause),
             }
         }
         for outcome in join_all(commits).await {
