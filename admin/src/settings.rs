@@ -91,6 +91,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             identified: _,
             places_keys: _,
             app_versions: _,
+            task: _,
             growth: _,
             restore_hold: _,
             schemas,

@@ -88,6 +88,7 @@ features! {
     20  MovedDeadLetters   "Open dead letters are appended again, so that retention can pass the others."
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
     20  PlacedKeys         "A new compacted topic without Kafka settings refuses keys outside their partition."
+    20  QueueTasks         "The app that owns a queue, and the settings that the code of its task has set."
     20  RestoredPromotions "The restore of a queue brings back its promotions and its place in apps."
     20  EdgeRenames        "A renamed edge keeps its offsets, and an edge that replaces a paused one is paused."
     20  EdgeJobIds         "An edge partitions jobs without a key by their id."

@@ -9,6 +9,7 @@ use wire::{ErrorCode, frame::Body};
 /// # Errors
 /// `AUTHORIZATION_DENIED` with the verb and topic, or `VALIDATION_ERROR` if the frame is not a request.
 pub(crate) fn check(session: &Session, request: &Body) -> Result<(), wire::Error> {
+    let is_claim = matches!(request, Body::ConfigureQueue(configure) if configure.is_claim());
     if let Body::CreateTopic(_)
     | Body::PauseQueue(_)
     | Body::ConfigureQueue(_)
@@ -18,6 +19,7 @@ pub(crate) fn check(session: &Session, request: &Body) -> Result<(), wire::Error
     | Body::HandleDeadLetters(_)
     | Body::ChangeBudget(wire::ChangeBudget { change: Some(_), .. })
     | Body::AcknowledgePulses(_) = request
+        && !is_claim
     {
         return Err(wire::Error {
             code: ErrorCode::AuthorizationDenied.into(),

@@ -163,7 +163,7 @@ macro_rules! actions {
                     Self::ChangeBudget(request) => {
                         connect.client().await?.budget(&request.topic, request.change).await?;
                     }
-                    Self::ConfigureQueue(wire::ConfigureQueue { topic, change }) => {
+                    Self::ConfigureQueue(wire::ConfigureQueue { topic, change, .. }) => {
                         connect.client().await?.configure_queue(&topic, change.unwrap_or_default()).await?;
                     }
                     Self::SetSchedule { name, topic, from, mut schedule } => {
@@ -214,7 +214,7 @@ impl Action {
         let tenant = tenant.to_owned();
         Some(match self.clone() {
             Self::ChangeBudget(_) => return None,
-            Self::ConfigureQueue(wire::ConfigureQueue { topic: name, change: queue }) => {
+            Self::ConfigureQueue(wire::ConfigureQueue { topic: name, change: queue, .. }) => {
                 Command::AlterTopic(wire::AlterTopicCommand { tenant, name, queue, ..Default::default() })
             }
             Self::SetSchedule { name, topic, from, schedule } => {
@@ -250,6 +250,7 @@ impl Action {
             }
             Self::AlterTopic(request) => Command::AlterTopic(wire::AlterTopicCommand {
                 queue: None,
+                task: None,
                 tenant,
                 name: request.topic,
                 topic_id: 0,

@@ -40,6 +40,14 @@ pub trait Needs {
     fn need(&self) -> Need<'_>;
 }
 
+impl wire::ConfigureQueue {
+    /// Whether it only claims the queue for an app, which submitters and workers may do.
+    #[must_use]
+    pub fn is_claim(&self) -> bool {
+        self.change.is_none() && self.task.as_ref().is_some_and(|task| task.settings.is_none() && task.cron.is_none())
+    }
+}
+
 macro_rules! needs {
     ($($message:ident($request:ident) => $need:expr,)*) => {
         $(impl Needs for wire::$message {
@@ -79,7 +87,11 @@ needs! {
     ListJobs(request) => Need::AnyOfTopic(&request.topic),
     ReadJobLog(request) => Need::AnyOfTopic(&request.topic),
     ReportJob(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
-    ConfigureQueue(request) => Need::Topic(Verb::Admin, &request.topic),
+    // For a claim, the handler requires `publish` or `subscribe`.
+    ConfigureQueue(request) => match request.is_claim() {
+        true => Need::AnyOfTopic(&request.topic),
+        false => Need::Topic(Verb::Admin, &request.topic),
+    },
     // The handler requires `admin` on the topic of an existing schedule, and `publish` on the topic of one that is set.
     ChangeSchedule(request) => match &request.change {
         Some(wire::change_schedule::Change::Set(schedule)) => Need::Topic(Verb::Admin, &schedule.topic),

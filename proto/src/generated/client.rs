@@ -308,6 +308,15 @@ pub struct QueueSettingsChange {
     #[prost(uint32, optional, tag = "9")]
     pub job_ids: ::core::option::Option<u32>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueTask {
+    #[prost(string, optional, tag = "1")]
+    pub app: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2")]
+    pub settings: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub cron: ::core::option::Option<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Schedule {
     #[prost(string, tag = "1")]
@@ -1528,6 +1537,8 @@ pub struct TopicDescription {
     pub growth: ::core::option::Option<::prost::alloc::boxed::Box<GrowthDescription>>,
     #[prost(bool, tag = "61")]
     pub restore_hold: bool,
+    #[prost(message, optional, tag = "70")]
+    pub task: ::core::option::Option<QueueTask>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueVersions {
@@ -2261,6 +2272,8 @@ pub struct ConfigureQueue {
     pub topic: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub change: ::core::option::Option<QueueSettingsChange>,
+    #[prost(message, optional, tag = "3")]
+    pub task: ::core::option::Option<QueueTask>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeSchedule {

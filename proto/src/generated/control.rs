@@ -2417,6 +2417,8 @@ pub struct AlterTopicCommand {
     pub keeps_unworked: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "10")]
     pub queue: ::core::option::Option<QueueSettingsChange>,
+    #[prost(message, optional, tag = "70")]
+    pub task: ::core::option::Option<QueueTask>,
     #[prost(uint64, optional, tag = "11")]
     pub local_retention_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "12")]
@@ -2702,6 +2704,8 @@ pub struct TopicState {
     pub queue: ::core::option::Option<QueueSettings>,
     #[prost(message, repeated, tag = "8")]
     pub schedules: ::prost::alloc::vec::Vec<Schedule>,
+    #[prost(message, optional, tag = "70")]
+    pub task: ::core::option::Option<QueueTask>,
     #[prost(bool, tag = "12")]
     pub strict_retention: bool,
     #[prost(message, repeated, tag = "13")]

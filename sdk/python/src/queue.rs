@@ -3,7 +3,7 @@
 use arqon_sdk::wire;
 use pyo3::prelude::*;
 
-use crate::{client::Client, event::Event, pending::Pending};
+use crate::{client::Client, event::Event, pending::Pending, topic::Topic};
 
 /// A count, and a period in milliseconds.
 type Rate = (u32, u32);
@@ -46,11 +46,10 @@ pub fn queue_settings(client: &Client, topic: String) -> PyResult<Pending> {
     Ok(Pending::new(async move { client.queue_settings(&topic).await.map(Settings::from) }))
 }
 
-#[pyfunction]
-pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyResult<Pending> {
-    let client = client.inner()?.clone();
+impl From<Settings> for wire::QueueSettingsChange {
+    fn from(change: Settings) -> Self {
     let rate = |(count, period_ms)| wire::Rate { count, period_ms };
-    let change = wire::QueueSettingsChange {
+    Self {
         concurrency: change.concurrency,
         rate: change.rate.map(rate),
         key_concurrency: change.key_concurrency,
@@ -60,8 +59,30 @@ pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyRe
         require_silence: change.require_silence,
         require_idempotence: change.require_idempotence,
         job_ids: change.job_ids,
-    };
-    Ok(Pending::new(async move { client.configure_queue(&topic, change).await.map(Settings::from) }))
+    }
+    }
+}
+
+#[pyfunction]
+pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyResult<Pending> {
+    let client = client.inner()?.clone();
+    Ok(Pending::new(async move { client.configure_queue(&topic, change.into()).await.map(Settings::from) }))
+}
+
+#[pyfunction]
+#[pyo3(signature = (client, topic, change = None, *, app = None, settings = None, cron = None))]
+pub fn declare_queue(
+    client: &Client,
+    topic: String,
+    change: Option<Settings>,
+    app: Option<String>,
+    settings: Option<String>,
+    cron: Option<String>,
+) -> PyResult<Pending> {
+    let client = client.inner()?.clone();
+    let change = change.map(wire::QueueSettingsChange::from);
+    let task = Some(wire::QueueTask { app, settings, cron }).filter(|task| *task != wire::QueueTask::default());
+    Ok(Pending::new(async move { client.declare_queue(&topic, change, task).await.map(Topic::from) }))
 }
 
 #[pyfunction]

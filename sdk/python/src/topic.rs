@@ -20,6 +20,8 @@ pub struct Topic {
     compression: String,
     partitioner: String,
     app_versions: Vec<String>,
+    /// The app that has claimed the queue, and the settings and the cron expression that its task has set.
+    task: (String, String, String),
     compact: bool,
     compaction_delay: Option<f64>,
     compaction_lag: Option<f64>,
@@ -100,7 +102,9 @@ impl From<TopicDescription> for Topic {
     fn from(description: TopicDescription) -> Self {
         let compaction = description.compaction.as_deref().copied();
         let seconds = |time_ms| Duration::from_millis(time_ms).as_secs_f64();
+        let task = description.task.as_deref().cloned().unwrap_or_default();
         Self {
+            task: (task.app().to_owned(), task.settings().to_owned(), task.cron().to_owned()),
             compact: compaction.is_some(),
             compaction_delay: compaction.map(|it| seconds(it.delay_ms)),
             compaction_lag: compaction.map(|it| seconds(it.lag_ms)),
@@ -130,6 +134,11 @@ impl Topic {
     #[getter]
     fn _app_versions(&self) -> Vec<String> {
         self.app_versions.clone()
+    }
+
+    #[getter]
+    fn _task(&self) -> (String, String, String) {
+        self.task.clone()
     }
 
     fn __repr__(&self) -> String {

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::wire::{self, frame::Body};
+use arqon_proto::{
+    Feature,
+    wire::{self, frame::Body},
+};
 
 use super::{Client, refusals::Retried};
 use crate::{
@@ -41,20 +44,40 @@ impl Client {
         topic: &str,
         change: wire::QueueSettingsChange,
     ) -> Result<wire::QueueSettings, Error> {
-        describe_queue(self.router(), topic).await?;
-        let request = wire::ConfigureQueue { topic: topic.into(), change: Some(change) };
+        let described = self.declare_queue(topic, Some(change), None).await?;
+        Ok(described.queue.as_deref().copied().unwrap_or_default())
+    }
+
+    /// Like [`Client::configure_queue`], and records what the code of the queue's task declares, if the cluster's format
+    /// can store that.
+    ///
+    /// # Errors
+    /// As [`Client::configure_queue`].
+    #[doc(hidden)]
+    pub async fn declare_queue(
+        &self,
+        topic: &str,
+        change: Option<wire::QueueSettingsChange>,
+        task: Option<wire::QueueTask>,
+    ) -> Result<wire::TopicDescription, Error> {
+        let known = describe_queue(self.router(), topic).await?;
+        let task = task.filter(|_| known.format >= Feature::QueueTasks.format());
+        if change.is_none() && task.is_none() {
+            return self.describe_topic(topic).await;
+        }
+        let request = wire::ConfigureQueue { topic: topic.into(), change, task };
         let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
             return Err(Error::unexpected(topic));
         };
         // The first upload would create the artifacts topic, but submitters and workers rarely may.
         #[cfg(feature = "artifacts")]
-        if change.large_payloads == Some(true)
+        if change.is_some_and(|change| change.large_payloads == Some(true))
             && let Err(error) = crate::artifacts::topic::ArtifactTopic::open(&self.session, topic).await
             && !error.is_denied()
         {
             return Err(error);
         }
-        Ok(described.queue.as_deref().copied().unwrap_or_default())
+        Ok(described)
     }
 
     /// Pauses delivery of `topic` to `group`, or with `None` to all current and future groups. Workers may finish the

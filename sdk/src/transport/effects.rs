@@ -43,7 +43,7 @@ impl Router {
             Body::CreateTopic(wire::CreateTopic { config: Some(config) }) => {
                 Ok(Some(Body::TopicDescription(self.describe_topic(&config.name).await?)))
             }
-            Body::ConfigureQueue(wire::ConfigureQueue { topic, change: Some(change) }) => {
+            Body::ConfigureQueue(wire::ConfigureQueue { topic, change: Some(change), task: None }) => {
                 let described = self.describe_topic(topic).await?;
                 let settings = described.queue.as_deref().copied().unwrap_or_default();
                 Ok(keeps_settings(change, &settings).then_some(Body::TopicDescription(described)))

@@ -104,8 +104,12 @@ impl Change<'_> {
             time_ms: self.api.health.clock.now_ms(),
             ..Default::default()
         };
+        let claimed = self.state.claimed_queues(&self.app.tenant, &self.app.name);
         match self.request.change() {
             AppChange::Promote | AppChange::Canary => self.add_release(&mut command).await?,
+            AppChange::Forget if !claimed.is_empty() => {
+                claimed.iter().try_for_each(|topic| authorize(self.session, &Need::Topic(Verb::Admin, topic)))?;
+            }
             _ if self.app.versions.is_empty() => return Err(not_found("a release of the app", &self.app.name)),
             AppChange::Undo => self.add_undo(&mut command).await?,
             AppChange::Forget | AppChange::Unspecified => {}

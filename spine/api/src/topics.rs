@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use arqon_proto::{Need, NodeId, Session, TopicClass, wire};
+use arqon_proto::{Need, NodeId, Session, TopicClass, Verb, wire};
 use arqon_spine_cluster::{
     cluster::Reports,
     routing::{
@@ -197,6 +197,7 @@ impl TopicApi {
             keeps_unworked: request.keeps_unworked,
             strict_retention: request.strict_retention,
             queue: None,
+            task: None,
             local_retention_ms: request.local_retention_ms,
             local_retention_bytes: request.local_retention_bytes,
             keep_key_order: request.keep_key_order,
@@ -275,12 +276,18 @@ impl TopicApi {
         request: wire::ConfigureQueue,
     ) -> Result<wire::TopicDescription, Error> {
         authorize(session, &request)?;
+        if request.is_claim() {
+            let group = request.topic.strip_suffix(".jobs").unwrap_or_default();
+            authorize(session, &Need::Topic(Verb::Publish, &request.topic))
+                .or_else(|_| authorize(session, &Need::Group(Verb::Subscribe, &request.topic, group)))?;
+        }
         let tenant = session.tenant.clone();
         let name = request.topic;
+        let task = request.task;
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         let queue = Some(request.change.unwrap_or_default());
-        let command = wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, ..Default::default() };
+        let command = wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, task, ..Default::default() };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         self.router.propagate_metadata().await;
         self.router.current_topic(&session.tenant, &name).map(|topic| self.description(&topic))
@@ -371,6 +378,7 @@ impl TopicApi {
             queue: topic.queue_settings().map(Box::new),
             schemas: topic.schema_list().to_vec(),
             app_versions: None,
+            task: topic.task.clone().map(Box::new),
             growth: topic.growth_description().map(Box::new),
             restore_hold: topic.restore_hold,
         }

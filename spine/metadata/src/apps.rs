@@ -152,7 +152,12 @@ impl MetadataState {
             AppChange::Promote => next.promote_app(&mut app, &version, command)?,
             AppChange::Canary => next.set_app_canary(&mut app, &version, command)?,
             AppChange::Undo => next.undo_app(&mut app, &version.version, command)?,
-            AppChange::Forget => app.versions.clear(),
+            AppChange::Forget => {
+                app.versions.clear();
+                for queue in self.claimed_queues(&app.tenant, &app.name) {
+                    next.release_claim(&app.tenant, &queue);
+                }
+            }
             AppChange::Unspecified => {
                 return Err(invalid("change", "the change is missing, or this version does not support it"));
             }
@@ -217,6 +222,10 @@ impl MetadataState {
         }
         if self.canaries_of_app(app).any(Canary::is_running) {
             return Err(invalid("queues", "a canary with other queues has started in the meantime; promote again"));
+        }
+        let replaced = app.version(&new.replaces).into_iter().flat_map(|old| &old.queues);
+        for removed in replaced.filter(|queue| new.queue(&queue.topic).is_none()) {
+            self.remove_task(&app.tenant, &removed.topic, &removed.operator_type)?;
         }
         start_drain(app, new, command);
         push(app, new, AppPhase::Live, command.time_ms);

@@ -13,6 +13,7 @@ mod lease_claims;
 mod node_settings;
 mod queue_placement;
 mod queue_settings;
+mod queue_task;
 mod recovery;
 mod replication;
 mod schedules;
@@ -75,6 +76,8 @@ pub struct Topic {
     pub queue: wire::QueueSettings,
     /// For jobs topics: the schedules that submit to it, by name.
     pub schedules: Arc<Vec<wire::Schedule>>,
+    /// For jobs topics: the app that owns it, and what the code of its task has set.
+    pub task: Option<wire::QueueTask>,
     /// The JSON Schemas that its events must fit.
     pub schemas: Option<Arc<arqon_spine_core::schemas::TopicSchemas>>,
     /// For jobs topics: how it uses the partitions that it got while in use.
@@ -115,6 +118,7 @@ impl Topic {
             first_partition_count: self.first_partition_count,
             queue: self.queue_settings(),
             schedules: self.schedules.to_vec(),
+            task: self.task.clone(),
             schemas: self.schema_list().to_vec(),
             growth: self.growth,
             restore_hold: self.restore_hold,
@@ -134,6 +138,7 @@ impl Topic {
             first_partition_count: topic.first_partition_count,
             queue: topic.queue.unwrap_or_default(),
             schedules: Arc::new(topic.schedules),
+            task: topic.task,
             schemas: arqon_spine_core::schemas::TopicSchemas::new(topic.schemas).map(Arc::new),
             growth: topic.growth,
             restore_hold: topic.restore_hold,
@@ -601,6 +606,7 @@ impl MetadataState {
                 ..Default::default()
             },
             schedules: Arc::default(),
+            task: None,
             growth: None,
             restore_hold: false,
             request_id: request_id.clone(),

@@ -155,3 +155,34 @@ fn the_record_is_bounded_and_ends_with_its_last_queue() {
         assert_eq!([state.promotions().count(), state.apps().len()], [count; 2]);
     }
 }
+
+fn declare(state: &mut MetadataState, name: &str, app: &str) -> Result<(), Error> {
+    let topic_id = state.topic("acme", name).unwrap().id;
+    let task = Some(wire::QueueTask { app: Some(app.into()), settings: None, cron: Some("@daily".into()) });
+    let command = AlterTopicCommand { tenant: "acme".into(), name: name.into(), topic_id, task, ..Default::default() };
+    run(state, Command::AlterTopic(command))
+}
+
+#[test]
+fn a_queue_belongs_to_its_first_app_until_that_removes_the_task_or_is_forgotten() {
+    let mut state = state();
+    declare(&mut state, "a.jobs", "search").unwrap_err();
+    let format = Feature::QueueTasks.format();
+    run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format })).unwrap();
+    for (queue, app) in [("a.jobs", "search"), ("b.jobs", "search"), ("a.jobs", "other")] {
+        declare(&mut state, queue, app).unwrap();
+    }
+    assert_eq!(state.claimed_queues("acme", "search"), QUEUES);
+
+    let daily = Schedule { topic: "b.jobs".into(), cron: "@daily".into(), ..Default::default() };
+    let set = Some(schedule_command::Change::Set(daily));
+    let set = ScheduleCommand { tenant: "acme".into(), name: "task".into(), change: set, ..Default::default() };
+    run(&mut state, Command::Schedule(set)).unwrap();
+    change(&mut state, command(AppChange::Promote, "2", "1", &["a.jobs"])).unwrap();
+    assert_eq!(state.claimed_queues("acme", "search"), ["a.jobs"]);
+    assert!(state.schedule("acme", "task").is_none());
+
+    change(&mut state, command(AppChange::Forget, "", "", &[])).unwrap();
+    declare(&mut state, "a.jobs", "other").unwrap();
+    assert_eq!(state.claimed_queues("acme", "other"), ["a.jobs"]);
+}

@@ -50,7 +50,8 @@ impl MetadataState {
             growing = self.topics_to_grow(&config, growth.is_some())?;
             self.check_added_partitions(&growing, config.partitions)?;
         }
-        let mut changed = Topic { queue, growth, ..(*topic).clone() };
+        let task = self.changed_task(&topic, command.task.as_ref())?;
+        let mut changed = Topic { queue, growth, task, ..(*topic).clone() };
         if let Some(change) = &command.schemas {
             let list = topic.changed_schemas(change);
             self.check_schemas(&topic, &list)?;

@@ -47,7 +47,7 @@ pub(super) async fn until_answered(connection: &Client, request: Body) -> Body {
 
 fn configure(shared: &Shared, settings: Settings) -> Body {
     let change = settings.change(shared.setup.partitions);
-    Body::ConfigureQueue(wire::ConfigureQueue { topic: shared.jobs.clone(), change: Some(change) })
+    Body::ConfigureQueue(wire::ConfigureQueue { topic: shared.jobs.clone(), change: Some(change), task: None })
 }
 
 pub(super) fn change_schedule(shared: &Shared, change: Change) -> Body {
