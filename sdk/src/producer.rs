@@ -7,6 +7,7 @@
 //!   pipeline.rs      moves the batches of one partition into its in-flight window
 //!   in_flight.rs     assigns sequence numbers, sends and retries
 //!   delivery.rs      reports a batch's outcome to the senders of its events
+//!   failures.rs      keeps the failures that no sender has read, for the next flush
 //!   dedup.rs         keeps an event that the application resends from being written twice
 //!   lane.rs          sends already encoded batches, bypassing the accumulator
 //!   buffer_pool.rs   reuses the memory of written batches
@@ -17,6 +18,7 @@ mod buffer_pool;
 mod congestion;
 mod dedup;
 pub(crate) mod delivery;
+mod failures;
 mod id_window;
 pub(crate) mod in_flight;
 pub(crate) mod lane;
@@ -421,11 +423,11 @@ impl Producer {
         Ok(JobHandle::new(self.inner.router.clone(), self.inner.results.clone(), topic, partition, offset, time_ms))
     }
 
-    /// Sends all buffered events without lingering and waits until each is written or rejected. Each event's outcome
-    /// is reported through its [`Delivery`].
+    /// Sends all buffered events without lingering and waits until each is written or has failed.
     ///
     /// # Errors
-    /// [`Error::Closed`] if the runtime is shutting down.
+    /// An event has failed since the last flush, and its [`Delivery`] was not awaited. The error is that of the first
+    /// such event. [`Error::Closed`] if the runtime is shutting down.
     pub async fn flush(&self) -> Result<(), Error> {
         self.finish(false).await
     }
@@ -438,30 +440,23 @@ impl Producer {
         self.finish(true).await
     }
 
-    /// Like [`Producer::close`], but waits at most `grace`. Returns the number of pending events that failed or are
-    /// unconfirmed; their deliveries report the reasons.
+    /// Like [`Producer::close`], but waits at most `grace`. Returns the number of events that are unconfirmed, or have
+    /// failed without their deliveries being awaited.
     pub async fn close_within(&self, grace: Duration) -> u64 {
-        let outcomes = self.release_batches(true);
-        let wait = async {
-            for outcome in &outcomes {
-                outcome.clone().unwritten_count().await;
-            }
-        };
-        let _timed_out = timeout(grace, wait).await;
-        let mut count = 0;
-        for outcome in outcomes {
-            let event_count = outcome.event_count();
-            // Outcomes that are already known return immediately.
-            let unwritten = timeout(Duration::ZERO, outcome.unwritten_count()).await;
-            count += u64::from(unwritten.unwrap_or(event_count));
-        }
-        count
+        let _timed_out = timeout(grace, self.drain(true)).await;
+        let unconfirmed: u64 = self.release_batches(true).iter().map(|outcome| u64::from(outcome.event_count())).sum();
+        unconfirmed + self.shared().failures.take().map_or(0, |failed| failed.count)
     }
 
     async fn finish(&self, closes: bool) -> Result<(), Error> {
+        self.drain(closes).await?;
+        self.shared().failures.take().map_or(Ok(()), |failed| Err(failed.into_error(&self.shared().topic)))
+    }
+
+    /// Waits until each event is written or has failed, for a caller that awaits all deliveries.
+    pub(crate) async fn drain(&self, closes: bool) -> Result<(), Error> {
         for outcome in self.release_batches(closes) {
-            // Per-event outcomes are reported through the deliveries.
-            outcome.clone().unwritten_count().await;
+            outcome.clone().wait().await;
             if outcome.is_closed() {
                 return Err(Error::Closed);
             }

@@ -67,7 +67,7 @@ mod _core {
         consumer::Consumer,
         error::forked,
         event::{Event, NewEvent},
-        exit::flush_before_exit,
+        exit::{fail_exit, flush_before_exit},
         finalization::prepare_finalization,
         gateway::{silence_before_exit, silence_on_signals},
         group::GroupConsumer,

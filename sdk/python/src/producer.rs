@@ -1,6 +1,12 @@
 //! Writes events to one topic.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use arqon_sdk::Error;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -21,17 +27,21 @@ use crate::{
 pub const DROP_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Producer(ProcessLocal<Arc<arqon_sdk::Producer>>);
+pub struct Producer {
+    producer: ProcessLocal<Arc<arqon_sdk::Producer>>,
+    /// Whether `send` was used. The callers of the other methods get an exception, even if they stop waiting.
+    has_sent: AtomicBool,
+}
 
 impl Producer {
     pub fn new(producer: arqon_sdk::Producer) -> Self {
         let producer = Arc::new(producer);
         Process::current().buffers.add(&producer);
-        Self(ProcessLocal::new(producer))
+        Self { producer: ProcessLocal::new(producer), has_sent: AtomicBool::new(false) }
     }
 
     pub fn inner(&self) -> PyResult<&arqon_sdk::Producer> {
-        Ok(self.0.get()?)
+        Ok(self.producer.get()?)
     }
 }
 
@@ -44,8 +54,16 @@ impl Buffer for arqon_sdk::Producer {
 /// Dropping a producer does not cancel the events that it has accepted.
 impl Drop for Producer {
     fn drop(&mut self) {
-        let Some(producer) = self.0.ours().cloned() else { return };
-        finish(async move { producer.flush().await });
+        let Some(producer) = self.producer.ours().cloned() else { return };
+        let has_sent = *self.has_sent.get_mut();
+        finish(async move {
+            if let Err(error) = producer.flush().await
+                && has_sent
+            {
+                Process::current().buffers.report_loss(&format!("a client was dropped: {error}"));
+            }
+            Ok(())
+        });
     }
 }
 
@@ -59,33 +77,33 @@ pub fn finish(work: impl Future<Output = Result<(), Error>> + Send + 'static) {
     });
 }
 
-/// Waits until all dropped producers have finished flushing.
+/// Waits until all dropped producers have finished flushing. Returns whether they have written their events.
 #[pyfunction]
 pub fn settled() -> Pending {
     Pending::new(async {
         let mut flushing = Process::current().flushing.subscribe();
         let _none_is_left = flushing.wait_for(|count| *count == 0).await;
-        Ok(())
+        Ok(!Process::current().buffers.has_lost())
     })
 }
 
 #[pymethods]
 impl Producer {
     fn submit(&self, job: &NewEvent) -> PyResult<Pending> {
-        if !self.0.get()?.takes_jobs() {
+        if !self.producer.get()?.takes_jobs() {
             return Err(crate::error::invalid("topic", "is not a jobs topic; use a name that ends in .jobs"));
         }
         self.publish(job)
     }
 
     fn publish(&self, event: &NewEvent) -> PyResult<Pending> {
-        let producer = self.0.get()?.clone();
+        let producer = self.producer.get()?.clone();
         let event = event.event().clone();
         Ok(Pending::new(async move { producer.publish(event).await.map(Receipt::from) }))
     }
 
     fn publish_many(&self, events: &Bound<'_, PyList>) -> PyResult<Pending> {
-        let producer = self.0.get()?.clone();
+        let producer = self.producer.get()?.clone();
         let event = |event: Bound<'_, PyAny>| match event.cast::<PyBytes>() {
             Ok(payload) => Ok(arqon_sdk::NewEvent::new(payload.as_bytes().to_vec())),
             Err(_) => Ok(event.cast::<NewEvent>()?.get().event().clone()),
@@ -115,19 +133,31 @@ impl Producer {
     }
 
     fn send(&self, event: &NewEvent) -> PyResult<Pending> {
-        let producer = self.0.get()?.clone();
+        let producer = self.producer.get()?.clone();
         let event = event.event().clone();
+        self.has_sent.store(true, Ordering::Relaxed);
         Ok(Pending::new(async move { Ok(Delivery::new(producer.send(event).await?)) }))
     }
 
     fn flush(&self) -> PyResult<Pending> {
-        let producer = self.0.get()?.clone();
-        Ok(Pending::new(async move { producer.flush().await }))
+        let producer = self.producer.get()?.clone();
+        let has_sent = self.has_sent.load(Ordering::Relaxed);
+        Ok(Pending::new(async move {
+            let flushed = producer.flush().await;
+            if has_sent { flushed } else { Ok(()) }
+        }))
     }
 
     fn close(&self, grace: f64) -> PyResult<Pending> {
-        let producer = self.0.get()?.clone();
+        let producer = self.producer.get()?.clone();
         let grace = seconds_of("grace", grace)?;
-        Ok(Pending::new(async move { Ok(producer.close_within(grace).await) }))
+        let has_sent = self.has_sent.load(Ordering::Relaxed);
+        Ok(Pending::new(async move {
+            match within(grace, producer.close()).await {
+                Some(Err(error)) if has_sent => Err(error),
+                Some(_) => Ok(0),
+                None => Ok(producer.close_within(Duration::ZERO).await),
+            }
+        }))
     }
 }

@@ -22,6 +22,7 @@ use super::{
     congestion::Hold,
     dedup::{DedupCache, wait_for},
     delivery::{Delivery, Outcome},
+    failures::Failures,
     in_flight::{BatchWaiter, Item, Payload},
     layout::Layout,
     pipeline::{BatchSource, SendAt},
@@ -48,6 +49,7 @@ pub(super) struct Shared {
     /// Free buffer space in bytes.
     pub(super) buffer_space: Semaphore,
     pub(super) dedup: Arc<DedupCache>,
+    pub(super) failures: Arc<Failures>,
     pub(super) batch_limit: Arc<BatchLimit>,
     /// Whether all producer handles are dropped, so that no caller can resend an event with an unknown outcome.
     pub(super) is_abandoned: AtomicBool,
@@ -75,6 +77,7 @@ impl Shared {
             request_timeout,
             buffer_space: Semaphore::new(options.buffer_size),
             dedup: Arc::default(),
+            failures: Arc::default(),
             batch_limit: Arc::default(),
             is_abandoned: AtomicBool::new(false),
             buffer_pool: Arc::default(),
@@ -363,7 +366,7 @@ impl BatchSource for Accumulator {
 
 impl OpenBatch {
     pub(super) fn new(shared: &Arc<Shared>, layout: &Arc<Layout>, partition: u32) -> Self {
-        let outcome = Outcome::new(shared.topic.clone(), partition);
+        let outcome = Outcome::new(shared.topic.clone(), partition, shared.failures.clone());
         Self {
             layout: layout.clone(),
             partition,

@@ -16,6 +16,7 @@ use arqon_proto::wire;
 use tokio::time::Instant;
 use wire::Durability;
 
+use super::failures::Failures;
 use crate::error::Error;
 
 /// The acknowledgement of a write: where the event is stored.
@@ -50,6 +51,9 @@ pub(crate) struct Outcome {
     partition: u32,
     event_count: AtomicU32,
     known: OnceLock<Known>,
+    failures: Arc<Failures>,
+    /// Its number among `failures`, if it has failed.
+    failure: OnceLock<u64>,
     /// The eventual outcome of a batch that timed out with an unknown outcome.
     eventual: OnceLock<Arc<Outcome>>,
     /// Whether this is such an eventual outcome, which has no deadline.
@@ -74,16 +78,18 @@ pub(crate) struct EventRef {
 }
 
 impl Outcome {
-    pub(crate) fn new(topic: Arc<str>, partition: u32) -> Arc<Self> {
-        Arc::new(Self::of(topic, partition, 0, false))
+    pub(crate) fn new(topic: Arc<str>, partition: u32, failures: Arc<Failures>) -> Arc<Self> {
+        Arc::new(Self::of(topic, partition, failures, 0, false))
     }
 
-    fn of(topic: Arc<str>, partition: u32, event_count: u32, is_eventual: bool) -> Self {
+    fn of(topic: Arc<str>, partition: u32, failures: Arc<Failures>, event_count: u32, is_eventual: bool) -> Self {
         Self {
             topic,
             partition,
             event_count: AtomicU32::new(event_count),
             known: OnceLock::new(),
+            failures,
+            failure: OnceLock::new(),
             eventual: OnceLock::new(),
             is_eventual,
             known_at: OnceLock::new(),
@@ -127,6 +133,13 @@ impl Outcome {
 
     /// Sets the outcome. Only the first call has an effect.
     pub(crate) fn resolve(&self, result: Result<wire::Produced, Error>) {
+        // The events of an eventual outcome were counted when they timed out.
+        if let Err(error) = &result
+            && !self.is_eventual
+            && !self.is_known()
+        {
+            self.failure.get_or_init(|| self.failures.add(self.event_count(), error));
+        }
         self.set(Known::Resolved(result));
     }
 
@@ -137,7 +150,7 @@ impl Outcome {
 
     /// The eventual outcome of a batch that timed out. Must be created before the timeout is reported.
     pub(crate) fn eventual(&self) -> Arc<Self> {
-        let eventual = || Arc::new(Self::of(self.topic.clone(), self.partition, self.event_count(), true));
+        let eventual = || Arc::new(Self::of(self.topic.clone(), self.partition, self.failures.clone(), self.event_count(), true));
         self.eventual.get_or_init(eventual).clone()
     }
 
@@ -157,21 +170,15 @@ impl Outcome {
         }
     }
 
-    /// Waits for the outcome, following events that moved to other batches. Returns how many were not written.
-    pub(crate) async fn unwritten_count(self: Arc<Self>) -> u32 {
-        let mut left = vec![(self.clone(), self.event_count())];
-        let mut count = 0;
-        while let Some((outcome, event_count)) = left.pop() {
-            Delivery::new(EventRef { outcome: outcome.clone(), index: 0 }).settled().await;
-            match outcome.known.get() {
-                Some(Known::Resolved(Ok(_))) | None => {}
-                Some(Known::Resolved(Err(_))) => count += event_count,
-                Some(Known::Moved(event_refs)) => {
-                    left.extend(event_refs.iter().map(|event_ref| (event_ref.outcome.clone(), 1)))
-                }
+    /// Waits for the outcome, following events that moved to other batches.
+    pub(crate) async fn wait(self: Arc<Self>) {
+        let mut left = vec![self];
+        while let Some(outcome) = left.pop() {
+            Delivery::new(outcome.at(0)).settled().await;
+            if let Some(Known::Moved(event_refs)) = outcome.known.get() {
+                left.extend(event_refs.iter().map(|event_ref| event_ref.outcome.clone()));
             }
         }
-        count
     }
 }
 
@@ -201,7 +208,7 @@ impl EventRef {
 
     /// An outcome for this event alone.
     pub(crate) fn own_outcome(&self) -> Arc<Outcome> {
-        Outcome::new(self.outcome.topic.clone(), self.outcome.partition)
+        Outcome::new(self.outcome.topic.clone(), self.outcome.partition, self.outcome.failures.clone())
     }
 }
 
@@ -289,6 +296,10 @@ impl Future for Delivery {
             }
             let next = match self.event_ref.outcome.known.get() {
                 Some(Known::Resolved(result)) => {
+                    let outcome = &self.event_ref.outcome;
+                    if let Some(number) = outcome.failure.get() {
+                        outcome.failures.mark_read(*number);
+                    }
                     return Poll::Ready(result.as_ref().map(|produced| self.receipt(produced)).map_err(Error::clone));
                 }
                 Some(Known::Moved(event_refs)) => event_refs.get(self.event_ref.index as usize).cloned(),

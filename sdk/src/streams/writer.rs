@@ -160,7 +160,7 @@ impl StreamWriter {
     /// As [`StreamWriter::write`].
     pub async fn flush(&mut self) -> Result<(), Error> {
         self.check_deliveries()?;
-        self.producer.flush().await?;
+        self.producer.drain(false).await?;
         while let Some(delivery) = self.in_flight.pop_front() {
             if let Err(error) = delivery.await {
                 self.failed = Some(error);

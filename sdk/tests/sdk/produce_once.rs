@@ -228,6 +228,27 @@ async fn events_of_a_key_stay_in_order_when_partitions_are_added() {
 }
 
 #[tokio::test]
+async fn flush_and_close_report_the_failures_that_no_sender_has_read() {
+    let (bus, client) = bus(1).await;
+    let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
+    let refuse_next = || bus.faults(Kind::Produce, [refuse(ErrorCode::ValidationError)]);
+    refuse_next();
+    producer.publish(NewEvent::new("read")).await.unwrap_err();
+    producer.flush().await.unwrap();
+
+    refuse_next();
+    let unread = producer.send(NewEvent::new("unread")).await.unwrap();
+    let error = producer.flush().await.unwrap_err();
+    assert!(error.to_string().contains("1 events that were sent to t were refused"), "{error}");
+    producer.flush().await.unwrap();
+    unread.await.unwrap_err();
+
+    refuse_next();
+    drop(producer.send(NewEvent::new("dropped")).await.unwrap());
+    assert_eq!(producer.close().await.unwrap_err().code(), Some(ErrorCode::ValidationError));
+}
+
+#[tokio::test]
 async fn close_within_returns_the_unconfirmed_count() {
     let (bus, client) = bus(1).await;
     let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
