@@ -114,6 +114,8 @@ pub use producer::{
 };
 pub use silence::{HookGuard, SilenceHook};
 pub use streams::{StreamItem, StreamOptions, StreamReader, StreamReaderOptions, StreamWriter};
+#[doc(hidden)]
+pub use topic::check_existing_topic;
 pub use topic::{CompactedTopicOptions, QueueOptions, TopicOptions};
 pub use transport::fetch::Fetched;
 #[doc(hidden)]

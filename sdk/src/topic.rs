@@ -1,8 +1,11 @@
 //! Settings of a new topic.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
-use arqon_proto::wire;
+use arqon_proto::{
+    Compression,
+    wire::{self, ErrorCode},
+};
 
 use crate::error::Error;
 
@@ -123,5 +126,61 @@ impl TopicOptions {
             partitioner: wire::Partitioner::of_new_topic(false).into(),
             ..Default::default()
         }
+    }
+}
+
+/// Checks that `topic`, which may have existed before, meets the settings that a caller has stated. A zero in `wanted`
+/// states nothing, except for the retention if `states_retention`. More partitions, replicas or retention are accepted.
+///
+/// # Errors
+/// `ALREADY_EXISTS`, naming the first setting that is not met.
+#[doc(hidden)]
+pub fn check_existing_topic(
+    wanted: &wire::TopicConfig,
+    states_retention: bool,
+    topic: &wire::TopicDescription,
+) -> Result<(), Error> {
+    let time = |time_ms: u64| if time_ms == 0 { "unlimited".to_owned() } else { format!("{time_ms}ms") };
+    let covers = |actual: u64, wanted: u64| actual == 0 || (1..=actual).contains(&wanted);
+    let unmet = |option: &str, wanted: &dyn Display, actual: &dyn Display| {
+        let message = format!(
+            "{} exists with {option} {actual}, not {wanted}; omit {option}, or change it with `arqon topic alter`",
+            topic.topic
+        );
+        let field = option.to_owned();
+        Err(Error::from(wire::Error { code: ErrorCode::AlreadyExists.into(), message, field, ..Default::default() }))
+    };
+    if states_retention && !covers(topic.retention_ms, wanted.retention_ms) {
+        return unmet("retention", &time(wanted.retention_ms), &time(topic.retention_ms));
+    }
+    if wanted.retention_bytes > 0 && !covers(topic.retention_bytes, wanted.retention_bytes) {
+        return unmet("retention_size", &wanted.retention_bytes, &topic.retention_bytes);
+    }
+    if wanted.attempts_max > 0 && wanted.attempts_max != topic.attempts_max {
+        return unmet("attempts_max", &wanted.attempts_max, &topic.attempts_max);
+    }
+    if !wanted.results_topic.is_empty() && wanted.results_topic != topic.results_topic {
+        return unmet("results", &wanted.results_topic, &topic.results_topic);
+    }
+    if wanted.compression > 0 && wanted.compression != topic.compression {
+        let name = |setting: u32| Compression::of_setting(setting).name();
+        return unmet("compression", &name(wanted.compression), &name(topic.compression));
+    }
+    let stated = wanted.compaction.unwrap_or_default();
+    let actual = topic.compaction.as_deref().copied().unwrap_or_default();
+    if stated.delay_ms > 0 && actual.delay_ms > stated.delay_ms {
+        return unmet("compaction_delay", &time(stated.delay_ms), &time(actual.delay_ms));
+    }
+    let minimums = [
+        ("partitions", "", u64::from(wanted.partitions), topic.partitions.len() as u64),
+        ("replication", "", u64::from(wanted.replication), u64::from(topic.replication)),
+        ("local_retention", "ms", wanted.local_retention_ms, topic.local_retention_ms),
+        ("local_retention_size", "", wanted.local_retention_bytes, topic.local_retention_bytes),
+        ("compaction_lag", "ms", stated.lag_ms, actual.lag_ms),
+        ("tombstone_retention", "ms", stated.tombstone_ms, actual.tombstone_ms),
+    ];
+    match minimums.into_iter().find(|(_, _, wanted, actual)| actual < wanted) {
+        Some((option, unit, wanted, actual)) => unmet(option, &format!("{wanted}{unit}"), &format!("{actual}{unit}")),
+        None => Ok(()),
     }
 }

@@ -63,7 +63,9 @@ impl Set {
             let attempts_max = self.header.attempts_max.get(topic).copied();
             let results_topic = Some(queue.results_topic.clone()).filter(|name| !name.is_empty());
             let options = QueueOptions { results_topic, ..Default::default() };
-            client.create_queue(topic, TopicOptions { attempts_max, ..Default::default() }, options).await?;
+            if client.describe_topic(topic).await.is_err() {
+                client.create_queue(topic, TopicOptions { attempts_max, ..Default::default() }, options).await?;
+            }
             // A task does this only for a queue that it creates itself.
             let change = QueueSettingsChange { large_payloads: Some(true), ..Default::default() };
             client.configure_queue(topic, change).await?;

@@ -168,7 +168,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
         local = local_seconds, local_retention_size
-        rest = *local, keep_key_order, compression, partitioner, compaction, max_message_size
+        rest = *local, keep_key_order, compression, partitioner, compaction, max_message_size, retention != "default"
         pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )

@@ -177,6 +177,7 @@ impl Client {
         partitioner: Option<String>,
         compaction: Option<[Option<f64>; 3]>,
         max_message_size: Option<u32>,
+        states_retention: bool,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let retention = retention.map(|seconds| seconds_of("retention", seconds)).transpose()?;
@@ -208,6 +209,7 @@ impl Client {
             partitioner,
             compacted,
             max_message_size,
+            states_retention,
         )))
     }
 

@@ -48,6 +48,7 @@ impl Topic {
         partitioner: Option<String>,
         compacted: Option<CompactedTopicOptions>,
         max_message_size: Option<u32>,
+        states_retention: bool,
     ) -> Result<Self, Error> {
         let invalid = |reason| Error::Invalid { field: "partitioner".into(), reason };
         let partitioner = partitioner.map(|name| name.parse::<Partitioner>()).transpose().map_err(invalid)?;
@@ -55,7 +56,6 @@ impl Topic {
         let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
         let has_local = local.time.is_some() || local.size.is_some();
         let has_others = keep_key_order || compression.is_some() || partitioner.is_some() || compacted.is_some();
-        if (has_local || has_others || max_message_size.is_some()) && !has_zero {
             let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let config = TopicConfig {
                 name: name.clone(),
@@ -75,7 +75,8 @@ impl Topic {
                 message_size_max: max_message_size.unwrap_or(0),
                 ..Default::default()
             };
-            client.request(Body::CreateTopic(CreateTopic { config: Some(config) }), Vec::new()).await?;
+        if (has_local || has_others || max_message_size.is_some()) && !has_zero {
+            client.request(Body::CreateTopic(CreateTopic { config: Some(config.clone()) }), Vec::new()).await?;
         }
         let description = match compacted {
             Some(compacted) => client.create_compacted_topic(&name, compacted).await?,
@@ -94,6 +95,7 @@ impl Topic {
             let actual = description.partitioner().name();
             return Err(invalid(format!("is {actual} for the existing topic and cannot change; use another topic")));
         }
+        arqon_sdk::check_existing_topic(&config, states_retention, &description)?;
         Ok(description.into())
     }
 }

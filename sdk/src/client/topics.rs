@@ -6,7 +6,7 @@ use wire::frame::Body;
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
-    topic::{CompactedTopicOptions, QueueOptions, TopicOptions},
+    topic::{CompactedTopicOptions, QueueOptions, TopicOptions, check_existing_topic},
     transport::router::Target,
 };
 
@@ -23,7 +23,8 @@ impl Client {
     ///
     /// # Errors
     /// `VALIDATION_ERROR` naming the invalid option, `AUTHORIZATION_DENIED` (also through a Shield, because only
-    /// brokers create topics), or no reachable server.
+    /// brokers create topics), or no reachable server. `ALREADY_EXISTS` if an existing topic does not meet an option
+    /// that differs from its default. More partitions, replicas or retention meet it.
     pub async fn create_topic(&self, topic: &str, options: TopicOptions) -> Result<wire::TopicDescription, Error> {
         self.create_queue(topic, options, QueueOptions::default()).await
     }
@@ -77,7 +78,8 @@ impl Client {
         let exclusive = queue.exclusive;
         let results_topic = queue.results_topic.unwrap_or_default();
         let config = wire::TopicConfig { exclusive, results_topic, compaction, ..options.config(topic) };
-        let create = Body::CreateTopic(wire::CreateTopic { config: Some(config) });
+        let default_retention = TopicOptions::default().retention.filter(|_| compaction.is_none());
+        let create = Body::CreateTopic(wire::CreateTopic { config: Some(config.clone()) });
         let what = format!("create topic {topic}");
         let response = match self.router().check_effects(&create).await? {
             Some(existing) => existing,
@@ -94,6 +96,7 @@ impl Client {
             }
             Body::TopicDescription(created) => {
                 self.router().forget_topic(topic);
+                check_existing_topic(&config, options.retention != default_retention, &created)?;
                 Ok(created)
             }
             _ => Err(Error::unexpected(&what)),

@@ -69,7 +69,17 @@ async fn creating_a_topic_from_the_sdk_is_idempotent() {
     let other = other.unwrap();
     assert_eq!((one.partitions.len(), one.replication, one.attempts_max), (3, 3, 2));
     assert_eq!((one.topic_id, one.results_topic.as_str()), (other.topic_id, "a.results"));
-    // Later calls return the existing topic, regardless of their options.
+    let month = Some(std::time::Duration::from_secs(30 * 86_400));
+    for (option, unmet) in [
+        ("retention", TopicOptions { retention: month, ..Default::default() }),
+        ("attempts_max", TopicOptions { attempts_max: Some(1), ..Default::default() }),
+        ("partitions", TopicOptions { partitions: 4, ..Default::default() }),
+    ] {
+        let error = programs[0].create_topic("a.jobs", unmet).await.unwrap_err();
+        assert!(error.to_string().contains(&format!("a.jobs exists with {option} ")), "{error}");
+    }
+    let hour = Some(std::time::Duration::from_secs(3_600));
+    programs[0].create_topic("a.jobs", TopicOptions { retention: hour, ..Default::default() }).await.unwrap();
     let again = programs[0].create_topic("a.jobs", TopicOptions::default()).await.unwrap();
     assert_eq!((again.partitions.len(), again.attempts_max), (3, 2));
     let producer = programs[1].producer("a.jobs", ProducerOptions::default()).await.unwrap();
