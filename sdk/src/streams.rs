@@ -11,6 +11,7 @@
 //! anywhere. The producer id is derived from the stream id. A new writer therefore fences the previous one with its
 //! first event, and a resuming writer finds the last chunk without decoding other streams' events.
 
+mod newest;
 mod reader;
 mod resume;
 mod writer;

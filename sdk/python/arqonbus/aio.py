@@ -608,11 +608,12 @@ class AsyncBusClient(
         topic: str,
         stream: str | None = None,
         *,
-        start: str | int | datetime = "earliest",
+        start: str | int | datetime | None = None,
         stop_at_end: bool = False,
     ) -> AsyncStreamReader:
         """See `BusClient.read_streams`."""
-        opened = _core.read_streams(self._core, topic, start_of(start), stream=stream, stop_at_end=stop_at_end)
+        first = None if start is None else start_of(start)
+        opened = _core.read_streams(self._core, topic, first, stream=stream, stop_at_end=stop_at_end)
         return AsyncStreamReader(self._connection, await outcome(opened))
 
     async def renew_token(self, token: str) -> None:

@@ -537,14 +537,16 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         topic: str,
         stream: str | None = None,
         *,
-        start: str | int | datetime = "earliest",
+        start: str | int | datetime | None = None,
         stop_at_end: bool = False,
     ) -> StreamReader:
-        """Reads one stream to its end, or all streams of a topic.
+        """Reads the newest recording of one stream to its end, or all streams of a topic.
 
+        With `start`, such as `earliest` or a time, it reads the stream's first recording from there.
         A stream stays open if its writer dies. Use the reader's `next(timeout)` to limit the wait.
         """
-        opened = _core.read_streams(self._core, topic, start_of(start), stream=stream, stop_at_end=stop_at_end)
+        first = None if start is None else start_of(start)
+        opened = _core.read_streams(self._core, topic, first, stream=stream, stop_at_end=stop_at_end)
         return StreamReader(self._connection, opened.wait())
 
     # Token renewal and shutdown

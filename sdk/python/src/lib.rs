@@ -83,7 +83,10 @@ mod _core {
         process::after_fork,
         producer::{Producer, settled},
         pulse::Pulse,
-        queue::{configure_queue, dead_letters, declare_queue, handle_dead_letters, pause_queue, queue_settings, resolve_payload},
+        queue::{
+            configure_queue, dead_letters, declare_queue, handle_dead_letters, pause_queue, queue_settings,
+            resolve_payload,
+        },
         receipt::{Delivery, Receipt},
         result::{JobResult, ResultPublisher},
         rigs::{acknowledge_pulses, budget, resume_operator, stop_operator},

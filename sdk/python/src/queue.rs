@@ -48,18 +48,18 @@ pub fn queue_settings(client: &Client, topic: String) -> PyResult<Pending> {
 
 impl From<Settings> for wire::QueueSettingsChange {
     fn from(change: Settings) -> Self {
-    let rate = |(count, period_ms)| wire::Rate { count, period_ms };
-    Self {
-        concurrency: change.concurrency,
-        rate: change.rate.map(rate),
-        key_concurrency: change.key_concurrency,
-        key_rate: change.key_rate.map(rate),
-        fair: change.fair,
-        large_payloads: change.large_payloads,
-        require_silence: change.require_silence,
-        require_idempotence: change.require_idempotence,
-        job_ids: change.job_ids,
-    }
+        let rate = |(count, period_ms)| wire::Rate { count, period_ms };
+        Self {
+            concurrency: change.concurrency,
+            rate: change.rate.map(rate),
+            key_concurrency: change.key_concurrency,
+            key_rate: change.key_rate.map(rate),
+            fair: change.fair,
+            large_payloads: change.large_payloads,
+            require_silence: change.require_silence,
+            require_idempotence: change.require_idempotence,
+            job_ids: change.job_ids,
+        }
     }
 }
 

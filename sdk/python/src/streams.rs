@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_sdk::{Error, StreamItem, StreamOptions, StreamReaderOptions};
+use arqon_sdk::{Error, Start, StreamItem, StreamOptions, StreamReaderOptions};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use pyo3::{IntoPyObjectExt, prelude::*, types::PyBytes};
@@ -154,12 +154,16 @@ struct Reading {
 pub fn read_streams(
     client: &Client,
     topic: String,
-    start: &Bound<'_, PyAny>,
+    start: Option<&Bound<'_, PyAny>>,
     stream: Option<String>,
     stop_at_end: bool,
 ) -> PyResult<Pending> {
     let client = client.inner()?.clone();
-    let from = start_of(&topic, start)?;
+    let from = match start.map(|start| start_of(&topic, start)).transpose()? {
+        // For one stream, the default means its newest recording.
+        Some(Start::Earliest) if stream.is_some() => Start::Time(0),
+        from => from.unwrap_or_default(),
+    };
     let options = StreamReaderOptions { stream, from, stop_at_end };
     Ok(Pending::new(async move {
         let reader = Some(client.stream_reader(&topic, options).await?);

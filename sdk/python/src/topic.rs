@@ -56,25 +56,25 @@ impl Topic {
         let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
         let has_local = local.time.is_some() || local.size.is_some();
         let has_others = keep_key_order || compression.is_some() || partitioner.is_some() || compacted.is_some();
-            let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-            let config = TopicConfig {
-                name: name.clone(),
-                partitions: options.partitions,
-                replication: options.replication.unwrap_or(0),
-                retention_ms: options.retention.map_or(0, millis),
-                retention_bytes: options.retention_size.unwrap_or(0),
-                attempts_max: options.attempts_max.unwrap_or(0),
-                results_topic: queue.results_topic.clone().unwrap_or_default(),
-                exclusive: queue.exclusive,
-                local_retention_ms: local.time.map_or(0, millis),
-                local_retention_bytes: local.size.unwrap_or(0),
-                keep_key_order,
-                compression: compression.map_or(0, Compression::number),
-                partitioner: partitioner.unwrap_or(Partitioner::of_new_topic(false)).into(),
-                compaction: compacted.as_ref().map(CompactedTopicOptions::compaction),
-                message_size_max: max_message_size.unwrap_or(0),
-                ..Default::default()
-            };
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let config = TopicConfig {
+            name: name.clone(),
+            partitions: options.partitions,
+            replication: options.replication.unwrap_or(0),
+            retention_ms: options.retention.map_or(0, millis),
+            retention_bytes: options.retention_size.unwrap_or(0),
+            attempts_max: options.attempts_max.unwrap_or(0),
+            results_topic: queue.results_topic.clone().unwrap_or_default(),
+            exclusive: queue.exclusive,
+            local_retention_ms: local.time.map_or(0, millis),
+            local_retention_bytes: local.size.unwrap_or(0),
+            keep_key_order,
+            compression: compression.map_or(0, Compression::number),
+            partitioner: partitioner.unwrap_or(Partitioner::of_new_topic(false)).into(),
+            compaction: compacted.as_ref().map(CompactedTopicOptions::compaction),
+            message_size_max: max_message_size.unwrap_or(0),
+            ..Default::default()
+        };
         if (has_local || has_others || max_message_size.is_some()) && !has_zero {
             client.request(Body::CreateTopic(CreateTopic { config: Some(config.clone()) }), Vec::new()).await?;
         }

@@ -150,7 +150,8 @@ impl Outcome {
 
     /// The eventual outcome of a batch that timed out. Must be created before the timeout is reported.
     pub(crate) fn eventual(&self) -> Arc<Self> {
-        let eventual = || Arc::new(Self::of(self.topic.clone(), self.partition, self.failures.clone(), self.event_count(), true));
+        let eventual =
+            || Arc::new(Self::of(self.topic.clone(), self.partition, self.failures.clone(), self.event_count(), true));
         self.eventual.get_or_init(eventual).clone()
     }
 

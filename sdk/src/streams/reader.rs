@@ -8,7 +8,9 @@ use std::{
 use arqon_proto::{EventType, wire::ErrorCode};
 use bytes::Bytes;
 
-use super::{ERROR_HEADER, NUMBER_HEADER, PREFIX, RESUMED_HEADER, candidate_partitions, check, check_topic};
+use super::{
+    ERROR_HEADER, NUMBER_HEADER, PREFIX, RESUMED_HEADER, candidate_partitions, check, check_topic, newest::newest_start,
+};
 use crate::{
     consumer::{
         Consumer, ConsumerOptions,
@@ -27,6 +29,8 @@ pub struct StreamReaderOptions {
     /// One stream, by its id; all of the topic when `None`.
     pub stream: Option<String>,
     /// Where to start in each partition. The reader joins streams that started earlier midway.
+    ///
+    /// With `stream`, the default is the start of its newest recording, and `From::Time(0)` selects its oldest.
     pub from: From,
     /// Stop at the end offsets that the topic had when the reader started.
     pub stop_at_end: bool,
@@ -105,18 +109,24 @@ pub struct StreamReader {
 impl StreamReader {
     pub(crate) async fn open(router: Arc<Router>, topic: &str, options: StreamReaderOptions) -> Result<Self, Error> {
         let description = router.describe_topic(topic).await?;
+        let mut from = options.from;
         let partitions = match &options.stream {
             Some(id) => {
                 check(&description, id)?;
-                Some(candidate_partitions(&description, id))
+                let mut partitions = candidate_partitions(&description, id);
+                if from == From::Earliest
+                    && let Some(start) = newest_start(&router, topic, id, &partitions).await?
+                {
+                    (partitions, from) = (vec![start.partition], From::Offset(start.offset));
+                }
+                Some(partitions)
             }
             None => {
                 check_topic(&description)?;
                 None
             }
         };
-        let reads =
-            ConsumerOptions { partitions, from: options.from, stop_at_end: options.stop_at_end, ..Default::default() };
+        let reads = ConsumerOptions { partitions, from, stop_at_end: options.stop_at_end, ..Default::default() };
         let consumer = Consumer::open(router.clone(), topic, reads).await?;
         Ok(Self { router, options, consumer, streams: Streams::default(), ready: VecDeque::new(), is_over: false })
     }

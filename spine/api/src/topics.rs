@@ -287,7 +287,8 @@ impl TopicApi {
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         let queue = Some(request.change.unwrap_or_default());
-        let command = wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, task, ..Default::default() };
+        let command =
+            wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, task, ..Default::default() };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         self.router.propagate_metadata().await;
         self.router.current_topic(&session.tenant, &name).map(|topic| self.description(&topic))

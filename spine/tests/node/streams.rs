@@ -84,6 +84,11 @@ async fn a_stream_survives_a_leader_change_and_a_writer_restart() {
     assert!(error.contains("has ended"), "{error}");
     let error = again.resume_stream(TOPIC, "microphone-3", sound()).await.unwrap_err().to_string();
     assert!(error.contains("begin_stream"), "{error}");
+
+    again.begin_stream(TOPIC, "microphone-1", sound()).await.unwrap().end().await.unwrap();
+    let newest = read_items(&again, Some("microphone-1"), From::Earliest).await;
+    assert_eq!(newest, ["lab.audio.v1 at 48000", "end 0 None"]);
+    assert_eq!(read_items(&again, Some("microphone-1"), From::Time(0)).await, expected);
     cluster.shutdown().await;
 }
 

@@ -36,7 +36,10 @@ impl MetadataState {
         };
         let size = task.encoded_len();
         if size > TASK_SIZE_MAX {
-            return Err(invalid("task", format!("the task's settings have {size} bytes, the limit is {TASK_SIZE_MAX}")));
+            return Err(invalid(
+                "task",
+                format!("the task's settings have {size} bytes, the limit is {TASK_SIZE_MAX}"),
+            ));
         }
         Ok(Some(task))
     }
