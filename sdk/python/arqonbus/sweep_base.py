@@ -10,13 +10,12 @@ from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass
-from datetime import timedelta
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from . import _core, tables, values
 from .connection import CLOSE_SECONDS, Connection, exit_hooks, logger
-from .errors import BusError, Invalid, JobFailed, NoResult, UnknownOutcome
+from .errors import AccessDenied, BusError, Invalid, JobFailed, NoResult, UnknownOutcome
 from .event import JobOptions, new_event
 from .handles import result_of
 from .job import current, run_blocking
@@ -41,6 +40,8 @@ SWEEP_HEADER = "arqonbus-sweep"
 """The name of a job's sweep."""
 RERUN_HEADER = "arqonbus-rerun-of"
 """The offset of a run that succeeded but is to be computed again, with any steps that it started."""
+ANY_VERSION = "*"
+"""As `operator_version`: stored results of all versions are reused."""
 SUBMIT_BATCH_SIZE = 10_000
 """Jobs that may be unconfirmed while the rest of a sweep is submitted."""
 CANCEL_BATCH_SIZE = 100
@@ -86,6 +87,15 @@ class HeldRetry(NamedTuple):
     version: str | None
 
 
+class ReusedResult(NamedTuple):
+    """The successful result of a run from an earlier sweep."""
+
+    job: SweepJob
+    result: _core.Event
+    version: str | None
+    run: tuple[int, int]
+
+
 class CancelCounts(NamedTuple):
     """Job counts after a sweep is cancelled."""
 
@@ -99,6 +109,12 @@ def check_queue(topic: _core.Topic) -> _core.Topic:
             f"topic: {topic.name} is not a jobs topic; use a name that ends in .jobs", "INVALID", field="topic"
         )
     return topic
+
+
+def named(name: str) -> JobFilter:
+    """Selects the jobs of a sweep. Brokers have an index for a filter of exactly this form."""
+    header = f'"{SWEEP_HEADER}"'
+    return {"filter": f"{header} in event.headers && event.headers[{header}] == {json.dumps(name, ensure_ascii=False)}"}
 
 
 class SweepBase(ABC):
@@ -134,10 +150,12 @@ class SweepBase(ABC):
         self._connection = client._connection
         self._mark_child = child_marker(client)
         self.topic, self._name, self._options = topic, name, options
-        self._operator_version = self._expected_version = operator_version
+        self._operator_version = self._expected_version = None if operator_version == ANY_VERSION else operator_version
+        self._awaits_version = name is not None and operator_version is None and not queue.exclusive
+        """Whether the first new result is yet to show which operator version runs the jobs."""
+        self._reused: deque[ReusedResult] = deque()
+        """They wait for that version, since those of another are recomputed."""
         self._is_exclusive, self._refire = queue.exclusive, refire
-        self._awaits_listed = queue.exclusive
-        """Whether points are looked up in the listing, since the bus deduplicates an id only for a day."""
         self.may_have_fired = 0
         """How many failed or outdated points so far may have fired before. They run again only with `refire=True`."""
         self._reported_fired = 0
@@ -175,8 +193,7 @@ class SweepBase(ABC):
 
     async def _start(self) -> None:
         """Submits the first jobs."""
-        if self._awaits_listed and self._name is not None:
-            await self._list_back_to(None)
+        await self._list_earlier_jobs()
         self._submit_more()
         _unfinished.difference_update([sweep for sweep in _unfinished.copy() if sweep._is_submitted])
         if executions := current.get():
@@ -185,6 +202,19 @@ class SweepBase(ABC):
         else:
             guard_exit()
             _unfinished.add(self)
+
+    async def _list_earlier_jobs(self) -> None:
+        """Finds the retained jobs of this name, since the bus deduplicates their ids only for a day."""
+        if self._name is None:
+            return
+        if not self._is_exclusive:
+            self._listing = Pager(self.topic, None, named(self._name))
+        try:
+            await self._list_back_to(None)
+        except AccessDenied:
+            # A filter needs permission to read the jobs.
+            self._listing = Pager(self.topic, None, {"pipeline": not self._is_exclusive})
+            await self._list_back_to(None)
 
     @abstractmethod
     async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
@@ -239,7 +269,7 @@ class SweepBase(ABC):
     def _submit(
         self, job: SweepJob, job_id: str = "", retry_of: tuple[str, int, int] | None = None, is_rerun: bool = False
     ) -> None:
-        if self._awaits_listed and job_id in self._listed:
+        if job_id in self._listed:
             self._await(job, self._listed[job_id])
             return
         job.awaited_run, options = None, self._options.copy()
@@ -259,7 +289,6 @@ class SweepBase(ABC):
             self._ready.append((job.number, outcome))
 
     async def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> None:
-        """Ends a job, or retries it if its latest run is not from this sweep and has an outdated result."""
         job.has_outcome = True
         try:
             answer: Any = (outcome.get(), job.awaited_run) if job.awaited_run else outcome.get()
@@ -267,9 +296,20 @@ class SweepBase(ABC):
         except Invalid as problem:
             self._end(job, None, problem)
             return
+        await self._on_end(job, ended, version, earlier_run)
+
+    async def _on_end(
+        self, job: SweepJob, ended: _core.Event | str, version: str | None, earlier_run: tuple[int, int] | None
+    ) -> None:
+        """Ends a job, or retries it if its latest run is not from this sweep and has an outdated result."""
         error: BusError | None = None
         try:
-            result_of(ended)
+            result = result_of(ended)
+            if self._awaits_version and earlier_run:
+                self._reused.append(ReusedResult(job, result, version, earlier_run))
+                return
+            if self._awaits_version:
+                self._set_version(version)
             is_outdated = self._operator_version not in (None, version)
         except (JobFailed, NoResult) as problem:
             error, is_outdated = problem, problem.code != "SETTLED"
@@ -291,6 +331,21 @@ class SweepBase(ABC):
         finally:
             if job.number not in self._waiting:
                 self._end(job, ended if isinstance(ended, _core.Event) else None, error, version)
+
+    def _set_version(self, version: str | None) -> None:
+        self._awaits_version, self._operator_version = False, version or None
+        self._outdated_ids = None
+        self._listed_outdated.clear()
+
+    async def _release_reused(self) -> bool:
+        """Ends or retries the jobs of reused results, once the version is known. Returns whether there were any."""
+        if self._awaits_version and self._reused and not self._waiting and self._parameters is None:
+            # No job has succeeded in this sweep.
+            self._set_version(max(self._reused, key=lambda reused: reused.result.time_ms).version)
+        count = len(self._reused)
+        while self._reused and not self._awaits_version and len(self._waiting) < self._in_flight_max:
+            await self._on_end(*self._reused.popleft())
+        return len(self._reused) < count
 
     def _is_from_later_step(self, ended: _core.Event | str, run: tuple[int, int]) -> bool:
         cause = None if isinstance(ended, str) else ended.cause
@@ -400,10 +455,8 @@ class SweepBase(ABC):
         if self._expected_version is not None:
             logger.warning("%s has results of operator version %s, expected %s", sweep, version, self._expected_version)
         elif len(self.operator_versions) > 1:
-            advice = "see that column of rows(), and pass operator_version= to recompute the results of the others"
-            logger.warning(
-                "%s mixes operator versions %s: %s", sweep, ", ".join(sorted(self.operator_versions)), advice
-            )
+            versions = ", ".join(sorted(self.operator_versions))
+            logger.warning("%s mixes operator versions %s: see that column of rows()", sweep, versions)
 
     def _end(
         self, job: SweepJob, result: _core.Event | None, error: BusError | None, version: str | None = None
@@ -424,7 +477,10 @@ class SweepBase(ABC):
         """Waits for progress. Returns `False` if nothing is pending. Raises errors that affect all jobs."""
         if self._fatal_error is not None:
             raise self._fatal_error
+        has_released = await self._release_reused()
         self._submit_more()
+        if has_released or (self._reused and not self._waiting):
+            return True
         if not self._waiting:
             _unfinished.discard(self)
             self._line.end()
@@ -554,9 +610,11 @@ class SweepBase(ABC):
 
     async def _retry_candidates(self) -> set[str]:
         """The ids of the jobs whose latest run has failed, or has a result of another version than the one wanted."""
+        # The listing by name may have every earlier run, while a listing by outcome scans all results.
+        known = {job_id: self._listed_outdated.get(run) for job_id, run in self._listed.items()}
+        if not self._is_exclusive and None not in known.values() and self._submitter.has_stored_only_new_jobs:
+            return {job_id for job_id, is_outdated in known.items() if is_outdated}
         wanted: JobFilter = {"state": FAILED + ["succeeded"] * bool(self._operator_version)}
-        if not self._awaits_listed:
-            wanted["since"] = timedelta(days=1)
         pager, outdated, latest_runs = Pager(self.topic, None, wanted), set(), dict(self._listed)
         while not pager.is_finished:
             for listed in await self._next_page(pager):

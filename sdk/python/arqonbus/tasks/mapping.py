@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -11,14 +10,14 @@ from uuid import uuid4
 from .. import _core, tables
 from .._effects import require_effects
 from ..connection import logger
-from ..errors import AccessDenied, BusError, Invalid, NotFound
+from ..errors import BusError, Invalid, NotFound
 from ..event import JobOptions, new_event
 from ..job import run_blocking
-from ..listing import JobFilter, ListedJob, Pager, retry_all
+from ..listing import ListedJob, retry_all
 from ..pipelines import CancelledPipeline, cancelled_of
 from ..progress import Progress
 from ..sweep import Sweep, SweepPoint
-from ..sweep_base import CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob
+from ..sweep_base import ANY_VERSION, CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob, named
 from .calls import Call, Origin
 
 if TYPE_CHECKING:
@@ -49,13 +48,6 @@ class EagerSweep(Sweep):
 
     def _is_ordered(self, job: SweepJob) -> bool:
         return bool(self.calls[job.number].task._job_options.get("in_order"))
-
-    async def _retry_candidates(self) -> set[str]:
-        """Uses the listing by name if it has every earlier run, because a listing by outcome scans all results."""
-        outdated = {job_id: self._listed_outdated.get(run) for job_id, run in self._listed.items()}
-        if None in outdated.values() or not self._submitter.has_stored_only_new_jobs:
-            return await super()._retry_candidates()
-        return {job_id for job_id, is_outdated in outdated.items() if is_outdated}
 
     async def _cancel_and_report(self) -> None:
         self._line.clear()
@@ -120,29 +112,33 @@ class TaskMap(Generic[R_co]):
 
         This map keeps the outcomes that it has. `Task.attach` gives the new ones. See `TaskHandle.retry_pipeline`.
         """
-        steps = self._task.app.bus.failed_jobs(self._task.topic, **_named(self.name))
+        steps = self._task.app.bus.failed_jobs(self._task.topic, **named(self.name))
         return retry_all(steps, live)
 
     def __repr__(self) -> str:
         return f"TaskMap({self.name!r}, {len(self)} jobs)"
 
 
-def _named(name: str) -> JobFilter:
-    """Brokers have an index for a filter of exactly this form."""
-    header = f'"{SWEEP_HEADER}"'
-    return {"filter": f"{header} in event.headers && event.headers[{header}] == {json.dumps(name, ensure_ascii=False)}"}
+def _current_version(task: Task[..., Any, Any]) -> str:
+    """The version whose stored results a named map reuses."""
+    # Running the jobs again would repeat their effects.
+    if task._options.get("replay_safe") is False:
+        return ANY_VERSION
+    released = task.app.bus.describe_topic(task.topic)._app_versions
+    return released[0].partition("@")[2] if released else task.version
 
 
 def _runs_of(task: Task[..., Any, Any], name: str) -> list[ListedJob]:
     """The jobs of a map and their retries, without their later steps."""
-    return list(task.app.bus.list_jobs(task.topic, **_named(name) | {"pipeline": False}))
+    return list(task.app.bus.list_jobs(task.topic, **named(name) | {"pipeline": False}))
 
 
 def submit(
     task: Task[..., Any, Any], calls: Sequence[Call[Any]], name: str | None, version: str | None, progress: Progress
 ) -> EagerSweep:
-    """Stores a job for each call. With a name, only for those without a successful result, of `version` if given."""
+    """Stores a job for each call. With a name, only for those without a successful result of the current version."""
     bus, queue, may_exist = task.app.bus, task._queue(), name is not None
+    version = version or (ANY_VERSION if name is None else _current_version(task))
     if name is None and (origin := Origin.of_caller(bus)):
         name, may_exist = origin.next_id(task.topic), origin.is_repeated
     for option in {option for call in calls for option in call.task._job_options} & {"job_id", "event_id"}:
@@ -151,14 +147,7 @@ def submit(
     sweep = EagerSweep(bus, bus._producer(queue.name), queue, arguments, name, version, 1, progress, False, {})
     sweep.name, sweep.calls = name or f"{task.name}-{uuid4().hex[:12]}", calls
     if may_exist:
-        sweep._expected_version = version or task.version
-        sweep._awaits_listed, sweep._listing = True, Pager(queue.name, None, _named(sweep.name))
-        try:
-            run_blocking(sweep._list_back_to(None))
-        except AccessDenied:
-            # A filter needs permission to read the jobs.
-            sweep._listing = Pager(queue.name, None, {})
-            run_blocking(sweep._list_back_to(None))
+        run_blocking(sweep._list_earlier_jobs())
     try:
         if refusal := run_blocking(sweep._submit_rest()):
             raise refusal

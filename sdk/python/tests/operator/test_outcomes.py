@@ -10,7 +10,17 @@ from typing import Any
 import numpy
 import pytest
 
-from arqonbus import AsyncBusClient, AsyncJobMessage, BusClient, Cause, Invalid, JobFailed, JobMessage, new_event
+from arqonbus import (
+    AsyncBusClient,
+    AsyncJobMessage,
+    BusClient,
+    Cause,
+    Invalid,
+    JobFailed,
+    JobMessage,
+    new_event,
+    sweep_base,
+)
 from arqonbus.testing import LocalBus
 
 
@@ -146,27 +156,39 @@ def test_a_handler_sees_the_submitted_job_id(bus: BusClient, jobs: str) -> None:
     assert str(uuid.UUID(own)) == own and generated.startswith("diode/")
 
 
-def test_a_named_sweep_does_not_mix_versions_unnoticed(
-    bus: BusClient, jobs: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_named_sweep_does_not_mix_versions(bus: BusClient, jobs: str, caplog: pytest.LogCaptureFixture) -> None:
     parameters = [{"x": x} for x in range(3)]
     serve(bus, jobs, lambda _, job: {"y": 1})
     assert "operator_version" not in bus.map(jobs, parameters[:2], name="diode").rows()[0]
     assert not caplog.records
 
     serve(bus, jobs, lambda _, job: {"y": 2}, version="2")
-    mixed = bus.map(jobs, parameters, name="diode")
+    mixed = bus.map(jobs, parameters, name="diode", operator_version="*")
     assert [(row["y"], row["operator_version"]) for row in mixed.rows()] == [(1, "1"), (1, "1"), (2, "2")]
     assert mixed.operator_versions == {"1": 2, "2": 1}
     assert caplog.text.count(f"sweep 'diode' on {jobs} mixes operator versions 1, 2") == 1
 
     caplog.clear()
-    for _ in range(2):
-        assert [point.json() for point in bus.map(jobs, parameters, name="diode", operator_version="2")] == [
-            {"y": 2}
-        ] * 3
+    for version in (None, None, "2"):
+        sweep = bus.map(jobs, parameters, name="diode", operator_version=version)
+        assert [point.json() for point in sweep] == [{"y": 2}] * 3
     assert len(list(bus.consume(jobs.replace(".jobs", ".results"), stop_at_end=True))) == 5
     assert not caplog.records
 
     bus.map(jobs, parameters, name="diode", operator_version="3").rows()
     assert "has results of operator version 2, expected 3" in caplog.text
+
+    serve(bus, jobs, lambda _, job: {"y": 4}, version="4")
+    longer = bus.map(jobs, [*parameters, {"x": 3}], name="diode", under_way=2)
+    assert [point.json() for point in longer] == [{"y": 4}] * 4
+
+
+def test_a_named_sweep_finds_jobs_whose_ids_the_bus_has_forgotten(
+    bus: BusClient, jobs: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serve(bus, jobs, lambda _, job: {"y": 1})
+    bus.map(jobs, [{"x": 1}], name="diode").rows()
+    # Every submission becomes a new job, as it does after a day.
+    monkeypatch.setattr(sweep_base, "new_event", lambda payload, **_: new_event(payload))
+    assert bus.map(jobs, [{"x": 1}], name="diode").rows()[0]["y"] == 1
+    assert len(list(bus.list_jobs(jobs))) == 1

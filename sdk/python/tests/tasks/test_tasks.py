@@ -187,7 +187,7 @@ def test_a_map_is_stored_at_once_and_can_be_attached_to(app, bus):
         add.attach("cut")
 
 
-def test_a_repeated_map_runs_what_is_new_failed_or_of_another_version(app, caplog):
+def test_a_repeated_map_runs_what_is_new_failed_or_of_another_version(app):
     ran, broken = [], {1}
 
     def square(x: int) -> int:
@@ -203,6 +203,7 @@ def test_a_repeated_map_runs_what_is_new_failed_or_of_another_version(app, caplo
     assert (first.attach("run").results(), sorted(ran[3:])) == ([0, 1, 4, 9], [1, 3])
     second = app.task(square, version="2")
     app.start()
-    second.map(range(4), name="run").results()
-    assert len(ran) == 5 and "version 1, expected 2" in caplog.text
-    assert (second.map(range(4), name="run", operator_version="2").results(), len(ran)) == ([0, 1, 4, 9], 9)
+    second.map(range(4), name="run", operator_version="*").results()
+    app.task(square, version="2", replay_safe=False).map(range(4), name="run").results()
+    assert len(ran) == 5
+    assert (second.map(range(4), name="run").results(), len(ran)) == ([0, 1, 4, 9], 9)
