@@ -75,6 +75,13 @@ def _plain(change: QueueChange) -> dict[str, Any]:
     return plain
 
 
+def declare_queue(
+    connection: Connection, topic: str, change: QueueChange | None, **task: str | None
+) -> _core.Pending[_core.Topic]:
+    """Like `configure_queue`, and records the `app`, `settings` or `cron` of the queue's task."""
+    return _core.declare_queue(connection.core, topic, None if change is None else _plain(change), **task)
+
+
 def normalized(change: QueueChange) -> dict[str, Any]:
     """Validates a change, and writes its values as `QueueSettings` does."""
     plain = _plain(change)

@@ -153,9 +153,12 @@ impl Change<'_> {
             BTreeSet::from_iter(concerned.flat_map(|version| &version.queues).map(|queue| queue.topic.clone()));
         let mut status = status::describe(after, &app, self.workers);
         status::retain_visible(&mut status, self.session);
+        let claims = |state: &MetadataState| state.claimed_queues(&app.tenant, &app.name);
         wire::ChangeAppResponse {
             app: Some(status),
-            changed: after.apps() != self.state.apps() || after.canaries() != self.state.canaries(),
+            changed: after.apps() != self.state.apps()
+                || after.canaries() != self.state.canaries()
+                || claims(after) != claims(self.state),
             version: command.version.as_ref().map(|it| it.version.clone()).unwrap_or_default(),
             unserved: status::unserved(&app, self.workers, topics),
         }

@@ -2,23 +2,34 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Literal, cast
 
 from .._core import Topic
+from .._effects import guarded, has_effects
 from ..capacity.claims import amounts_of
 from ..client import BusClient
 from ..connection import logger
-from ..errors import AccessDenied, BusError, Invalid, NotFound
+from ..errors import AccessDenied, Invalid, NotFound
 from ..event import JobOptions, Seconds, new_event
 from ..operator import check_subscription
-from ..queues import QueueChange, normalized
+from ..queues import QueueChange, declare_queue, normalized
 from ..schedules import CatchUp, Overlap
 
 ATTEMPTS_MIN = 5
 """A job also uses an attempt when its worker dies, so a queue allows more than `retries` may need."""
+QUEUE_DEFAULTS: Mapping[str, object] = {
+    "concurrency": None,
+    "rate": None,
+    "key_concurrency": None,
+    "key_rate": None,
+    "fair": False,
+    "large_payloads": True,
+}
+"""What a setting returns to when the code no longer declares it."""
 
 
 class TaskOptions(QueueChange, total=False):
@@ -121,25 +132,60 @@ def check(options: TaskOptions) -> None:
         raise Invalid(f"{name}: needs schedule", "INVALID", field=name)
     amounts_of(options.get("uses", {}), "uses")
     check_subscription(subscribe_options(options))
-    normalized(_pick(options, *QueueChange.__annotations__))
+    _queue_settings(options)
     new_event(**job_options(options))
 
 
-def open_queue(bus: BusClient, topic: str, options: TaskOptions) -> Topic:
-    """Returns the task's queue, and creates it if it is missing."""
-    with suppress(NotFound):
-        return bus.describe_topic(topic)
+def _queue_settings(options: TaskOptions) -> dict[str, Any]:
+    return normalized(_pick(options, *QueueChange.__annotations__))
+
+
+def _removable(settings: Mapping[str, Any]) -> dict[str, Any]:
+    return {field: value for field, value in settings.items() if QUEUE_DEFAULTS.get(field, value) != value}
+
+
+def open_queue(bus: BusClient, topic: str, app: str | None, options: TaskOptions) -> Topic:
+    """Returns the task's queue, and creates it if it is missing. Raises `Invalid` if it belongs to another app."""
+    try:
+        queue = bus.describe_topic(topic)
+    except NotFound:
+        queue = _create_queue(bus, topic, app, options)
+    if app is None:
+        return queue
+    if not _owners(queue) and has_effects(bus):
+        # The request that needs the missing permission reports it.
+        with suppress(AccessDenied):
+            queue = declare_queue(bus._connection, topic, None, app=app).wait()
+    if (owners := _owners(queue)) and app not in owners:
+        owner = min(owners)
+        message = (
+            f"name: {topic} belongs to the app {owner}, not to {app}; pass namespace=True to App, or name= to the task. "
+            f"If {owner} is no longer used, run `arqon app forget {owner}`"
+        )
+        raise Invalid(message, "INVALID", field="name")
+    return queue
+
+
+def _owners(queue: Topic) -> set[str]:
+    """The apps that are released on the queue, or else the one that has used it first."""
+    claimant, _, _ = queue._task
+    return {version.partition("@")[0] for version in queue._app_versions} or {claimant} - {""}
+
+
+def _create_queue(bus: BusClient, topic: str, app: str | None, options: TaskOptions) -> Topic:
     attempts_max = max(ATTEMPTS_MIN, _retries(options) + 1)
     try:
-        queue = bus.create_topic(topic, partitions=options.get("partitions", 1), attempts_max=attempts_max)
+        bus.create_topic(topic, partitions=options.get("partitions", 1), attempts_max=attempts_max)
     except AccessDenied as problem:
         command = (
             f"arqon topic create {topic} --attempts-max {attempts_max} && arqon queue set {topic} --large-payloads"
         )
         message = f"{topic} does not exist, and cannot be created ({problem}); ask an administrator to run `{command}`"
         raise NotFound(message, "TARGET_NOT_FOUND", field="topic") from None
-    bus.configure_queue(topic, **{"large_payloads": True} | _pick(options, *QueueChange.__annotations__))
-    return queue
+    declared = _queue_settings(options)
+    change = cast(QueueChange, {"large_payloads": True} | declared)
+    pending = declare_queue(bus._connection, topic, change, app=app, settings=json.dumps(_removable(declared)))
+    return guarded(pending, bus).wait()
 
 
 def check_attempts(queue: Topic, options: TaskOptions) -> None:
@@ -152,22 +198,40 @@ def check_attempts(queue: Topic, options: TaskOptions) -> None:
 
 
 def apply(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:
-    """Sets the limits and the schedule that a task declares. Without permission, they must be set already."""
-    settings, declared = bus.queue_settings(topic), normalized(_pick(options, *QueueChange.__annotations__))
-    if change := {field: value for field, value in declared.items() if getattr(settings, field) != value}:
-        try:
-            bus.configure_queue(topic, **change)
-        except AccessDenied as problem:
+    """Sets the limits and the schedule that a task declares. Without permission, they must be set already.
+
+    Removes those that earlier code has set and this code lacks, unless an administrator has changed them since.
+    """
+    _, recorded, recorded_cron = bus.describe_topic(topic)._task
+    earlier, declared, cron = json.loads(recorded or "{}"), _queue_settings(options), options.get("schedule", "")
+    settings = vars(bus.queue_settings(topic))
+    change = {field: value for field, value in declared.items() if settings[field] != value}
+    dropped = (earlier.keys() & QUEUE_DEFAULTS.keys()) - declared.keys()
+    removed = {field: QUEUE_DEFAULTS[field] for field in dropped if settings[field] == earlier[field]}
+    try:
+        if recorded_cron and not cron:
+            _delete_schedule(bus, name, topic, recorded_cron)
+        if change or (earlier, recorded_cron) != (_removable(declared), cron):
+            record = {"settings": json.dumps(_removable(declared)), "cron": cron}
+            declare_queue(bus._connection, topic, cast(QueueChange, removed | change), **record).wait()
+        if change or removed:
+            logger.info("%s: set %s", topic, removed | change)
+    except AccessDenied as problem:
+        if change:
             raise _unapplied(name, str(change), f"arqon queue set {topic}", problem) from None
-        logger.info("%s: set %s", topic, change)
-    if "schedule" in options:
+        if left := [*removed, *(["schedule"] if recorded_cron and not cron else [])]:
+            advice = "start a worker with `admin` on the queue once, or ask an administrator to remove it"
+            logger.error("%s no longer declares %s, which cannot be removed (%s); %s", name, ", ".join(left), problem, advice)
+    if cron:
         _set_schedule(bus, name, topic, options)
-        return
-    with suppress(BusError):
-        if any((it.name, it.topic, it.paused) == (name, topic, False) for it in bus.schedules()):
-            logger.warning(
-                "%s declares no schedule, but one still runs; end it with `arqon schedule delete %s`", name, name
-            )
+
+
+def _delete_schedule(bus: BusClient, name: str, topic: str, cron: str) -> None:
+    if any((it.name, it.topic, it.cron) == (name, topic, cron) for it in bus.schedules()):
+        # Another worker may be faster.
+        with suppress(NotFound):
+            bus.delete_schedule(name)
+        logger.info("%s: deleted the schedule %s, which the task no longer declares", topic, name)
 
 
 def _set_schedule(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:

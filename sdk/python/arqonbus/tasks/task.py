@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack
 from .. import side_calls, tables
 from .._core import Topic
 from ..arrays import class_of
-from ..connection import logger
 from ..errors import Invalid
 from ..event import JobOptions, new_event
 from ..progress import Progress
@@ -66,20 +65,8 @@ class Task(Generic[P, R_co, Direct_co]):
     def _queue(self) -> Topic:
         bus, queues = self.app.bus, self.app._queues
         if self.topic not in queues:
-            queues[self.topic] = open_queue(bus, self.topic, self._options)
-            self._warn_of_owner(queues[self.topic])
+            queues[self.topic] = open_queue(bus, self.topic, self.app.name, self._options)
         return queues[self.topic]
-
-    def _warn_of_owner(self, queue: Topic) -> None:
-        owners = {version.partition("@")[0] for version in queue._app_versions}
-        if self.app.name and owners and self.app.name not in owners:
-            logger.warning(
-                "%s belongs to the app %s, whose task runs these jobs instead of that of %s; pass namespace=True to App, "
-                "or name= to the task",
-                self.topic,
-                min(owners),
-                self.app.name,
-            )
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Direct_co:
         return self.function(*args, **kwargs)
@@ -133,8 +120,9 @@ class Task(Generic[P, R_co, Direct_co]):
         """Checks all items, submits a job for each, and returns once they are stored.
 
         An item is the first argument, a tuple or dict of the arguments, a `Call`, or a DataFrame's row. Several
-        iterables give one argument each. Repeating a map with a `name` runs only what is new or has failed, and with
-        `operator_version` also what another version has answered.
+        iterables give one argument each. Repeating a map with a `name` runs only what is new, has failed, or was
+        answered by another version than the current one or `operator_version`. With `operator_version="*"`, which is
+        the default for `replay_safe=False`, it reuses the results of any version.
         """
         if isinstance(items, str | bytes | Mapping):
             raise Invalid(

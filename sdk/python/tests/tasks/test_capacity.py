@@ -214,7 +214,7 @@ def test_a_wait_for_a_job_of_the_same_queue_is_reported(bus, jobs, caplog):
     assert job.status().state == "done"
 
 
-def test_a_caller_learns_that_another_app_owns_its_queue(local_bus, tmp_path, jobs, caplog):
+def test_a_caller_is_refused_the_queue_of_a_released_app(local_bus, tmp_path, jobs):
     def define(app):
         return app.task(name=jobs.removesuffix(".jobs"), replay_safe=True)(lambda: app.name)
 
@@ -224,8 +224,8 @@ def test_a_caller_learns_that_another_app_owns_its_queue(local_bus, tmp_path, jo
         assert first.release("1")[0] == 0
         other = App("other", version="1")
         other.bus = first.bus
-        assert define(other).submit().result(TIMEOUT) == first.name
-        assert f"{jobs} belongs to the app {first.name}" in caplog.text
+        with pytest.raises(Invalid, match=f"{jobs} belongs to the app {first.name}"):
+            define(other).submit()
 
 
 def test_a_reused_id_with_other_arguments_is_reported(lab, caplog):
