@@ -9,6 +9,7 @@ import { JOB_HEADERS, jobHeaders, type JobOptions } from "./job-options.js";
 import { CLOSE_MS_MAX, LARGE_RECORD_PAYLOAD_SIZE_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
 import type { Entry } from "./pipeline.js";
 import { Link, type ConnectOptions, type Status } from "./link.js";
+import { NewestRecording } from "./newest-recording.js";
 import { PartitionWriter } from "./partition-writer.js";
 import { bytesOf, encodePayload, type Payload } from "./payload.js";
 import { Publisher } from "./publisher.js";
@@ -140,7 +141,14 @@ export class Client {
     const key = stream === undefined ? undefined : streamKey(stream);
     const description = await this.describe(options.topic, options.signal);
     checkStreamsTopic(description);
-    const reads = { ...options, ...(key && { partitions: candidatePartitions(description, key) }) };
+    const partitions = key && candidatePartitions(description, key);
+    const start =
+      stream !== undefined && partitions && options.from === undefined
+        ? await new NewestRecording(this.link, options.topic, stream, options.signal).start(partitions)
+        : undefined;
+    const reads = start
+      ? { ...options, partitions: [start.partition], from: start.offset }
+      : { ...options, ...(partitions && { partitions }) };
     const events = new Subscription(this.link, this.describe, reads, true);
     await abortable(events.started, options.signal);
     return new StreamReader(events, stream);

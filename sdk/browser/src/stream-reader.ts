@@ -4,7 +4,7 @@ import { CHUNK, END, ERROR_HEADER, NUMBER_HEADER, PREFIX, RESUMED_HEADER, START 
 import type { SubscribeOptions, Subscription } from "./subscription.js";
 
 export interface ReadStreamsOptions extends Omit<SubscribeOptions, "partitions"> {
-  /** Reads only the stream with this id, and stops at its end. */
+  /** Reads only the stream with this id, and stops at its end. Without `from`, it reads the newest recording. */
   stream?: string;
 }
 

@@ -75,6 +75,18 @@ simulated("deleted chunks are a gap, and an empty chunk is not an end", async (c
   ]);
 });
 
+simulated("a reused id is read at its newest recording", async (client) => {
+  for (const [text, count] of [["a", 1], ["b", 100]] as const) {
+    const writer = await client.beginStream(topic, "m");
+    for (let number = 0; number < count; number++) await writer.write(text);
+    await writer.end();
+  }
+  const newest = await summarize(await client.readStreams({ topic, stream: "m" }));
+  assert.deepEqual([newest[1], newest.at(-1)], ["0=b", "end 100"]);
+  const oldest = await summarize(await client.readStreams({ topic, stream: "m", from: "earliest" }));
+  assert.deepEqual(oldest, ["start", "0=a", "end 1"]);
+});
+
 simulated("nothing is written after a rejected chunk", async (client, broker) => {
   const writer = await client.beginStream(topic, "m");
   await Promise.all(["a", BAD_SCHEMA, "c"].map((chunk) => writer.write(chunk)));
@@ -101,7 +113,7 @@ simulated("a plain publish to a streams topic warns once, and is read as an even
   await (await client.beginStream(topic, "m")).end();
   assert.equal(warn.mock.callCount(), 1);
   assert.match(String(warn.mock.calls[0].arguments), /t\.streams.*beginStream/);
-  assert.deepEqual(await summarize(await client.readStreams({ topic, stream: "m" })), [
+  assert.deepEqual(await summarize(await client.readStreams({ topic, stream: "m", from: "earliest" })), [
     "event",
     "event",
     "start",
