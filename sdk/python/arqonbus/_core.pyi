@@ -82,8 +82,11 @@ def sockets() -> dict[int, int]:
 def prepare_finalization() -> None:
     """Stops other threads from running Python code below Rust frames. Call it last at exit."""
 
-def flush_before_exit(timeout: float) -> None:
-    """Flushes and closes all producers, and reports losses on stderr. The caller must end the process."""
+def flush_before_exit(timeout: float) -> bool:
+    """Flushes and closes all producers. Returns `False` after a loss, which it reports. The caller must end the process."""
+
+def fail_exit() -> None:
+    """Makes the exit code 1, once the interpreter has shut down."""
 
 def flush_on_sigterm() -> None:
     """Does the same before SIGTERM ends the process, unless the application handles or ignores that signal."""
@@ -144,6 +147,7 @@ class Client:
         partitioner: str | None,
         compaction: list[float | None] | None,
         max_message_size: int | None,
+        states_retention: bool,
     ) -> Pending[Topic]: ...
     def offset_at(self, topic: str, partition: int, start: Start) -> Pending[int]: ...
     def renew_token(self, token: str) -> Pending[None]: ...
@@ -283,8 +287,8 @@ class Producer:
     def close(self, grace: float) -> Pending[int]:
         """Returns the number of events not confirmed as written."""
 
-def settled() -> Pending[None]:
-    """Waits for the in-flight events of producers that were dropped without being closed."""
+def settled() -> Pending[bool]:
+    """Waits for the producers that were dropped without being closed. Returns whether their events are written."""
 
 @final
 class Delivery:
@@ -446,7 +450,7 @@ class StreamWriter:
         """Flushes queued chunks and leaves the stream open."""
 
 def read_streams(
-    client: Client, topic: str, start: Start, *, stream: str | None = None, stop_at_end: bool = False
+    client: Client, topic: str, start: Start | None, *, stream: str | None = None, stop_at_end: bool = False
 ) -> Pending[StreamReader]: ...
 
 @final
@@ -712,6 +716,15 @@ class JoinedOutcomes:
 
 def queue_settings(client: Client, topic: str) -> Pending[_Fields]: ...
 def configure_queue(client: Client, topic: str, change: _Fields) -> Pending[_Fields]: ...
+def declare_queue(
+    client: Client,
+    topic: str,
+    change: _Fields | None = None,
+    *,
+    app: str | None = None,
+    settings: str | None = None,
+    cron: str | None = None,
+) -> Pending[Topic]: ...
 def resolve_payload(client: Client, event: Event) -> Pending[Event]: ...
 def set_schedule(
     client: Client, name: str, topic: str, job: NewEvent, cron: str, zone: str | None, overlap: str, catch_up: str
@@ -804,6 +817,9 @@ class Topic:
     @property
     def _app_versions(self) -> list[str]:
         """Each `APP@VERSION` that gets the queue's new jobs."""
+    @property
+    def _task(self) -> tuple[str, str, str]:
+        """The app that has claimed the queue, and the settings (JSON) and cron expression that its task has set."""
     @property
     def partitioner(self) -> str:
         """The hash that maps keys to partitions: `xxh3`, or Kafka's `murmur2`."""

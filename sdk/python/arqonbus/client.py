@@ -149,7 +149,10 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         tombstone_retention: Seconds | None = None,
         max_message_size: int | None = None,
     ) -> Topic:
-        """Creates a topic. An existing topic is left unchanged. A topic whose name ends in `.jobs` is a queue.
+        """Creates a topic. A topic whose name ends in `.jobs` is a queue.
+
+        An existing topic is left unchanged, and it is an error if it does not meet an option that you pass. More
+        partitions, replicas or retention meet it.
 
         Events are kept for `retention` (`None`: no limit), or up to `retention_size` bytes per partition. A job is
         attempted up to `attempts_max` times (default 5), and its result goes to the topic `results` (default:
@@ -230,8 +233,8 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
     def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Delivery:
         """Sends one event without waiting for its receipt. Blocks only while 32 MiB are in flight (backpressure).
 
-        At exit, the process waits up to 5 s for unacknowledged events and reports possible losses on stderr. A
-        killed process can do neither.
+        If the event fails and `Delivery.wait` has not raised that, the next `flush` or `close` does. At exit, the
+        process waits up to 5 s for unacknowledged events, and exits with 1 if one is not written.
         """
         guard_exit()
         event = new_event(payload, **options)
@@ -242,7 +245,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         return Delivery(delivery)
 
     def flush(self, timeout: float | None = None) -> None:
-        """Waits until every sent event has succeeded or failed. Each `Delivery` reports its own outcome."""
+        """Waits until every sent event is written. Raises once for failures that no `Delivery.wait` has raised."""
         for producer in list(self._connection.producers.values()):
             producer.flush().wait(timeout)
 
@@ -415,15 +418,15 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
     ) -> Sweep:
         """Submits one job per parameter set (a dict, dataclass, model or DataFrame row) and returns a `Sweep` of the results.
 
-        Rerunning a sweep with the same `name` runs only the jobs that are missing or whose latest run failed; the bus
-        remembers its jobs for a day. At most `under_way` jobs are in flight. `progress` is `True` for a progress line
+        Rerunning a sweep with the same `name` runs only the jobs that are missing or whose latest run failed, for as
+        long as the queue retains them. At most `under_way` jobs are in flight. `progress` is `True` for a progress line
         on the terminal, `False`, or `tqdm`.
 
         The rest of a sweep with a length is submitted when the client is closed, the program exits or the calling
         handler returns, unless an exception causes that.
 
-        A sweep warns if its results come from several operator versions. With `operator_version`, stored results of
-        any other version are recomputed.
+        It also recomputes the stored results of other operator versions than that of its first new result, or than
+        `operator_version`. With `operator_version="*"`, it reuses those of any version.
 
         On an exclusive queue, a point that may have fired keeps its outcome for as long as its job is retained, unless
         `refire` is set. `Sweep.may_have_fired` counts such points.
@@ -558,7 +561,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
     def close(self) -> None:
         """Submits the rest of its sweeps, flushes sent events, returns leased jobs, and closes all that it has opened.
 
-        Raises `UnknownOutcome` if an event is not written within 30 s.
+        Raises like `flush`, and `UnknownOutcome` if an event is not written within 30 s.
         """
         try:
             run_blocking(finish_sweeps(self._connection, sys.exception()))

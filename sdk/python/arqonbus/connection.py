@@ -156,7 +156,7 @@ class Connection:
     def close_operations(self, limit: float) -> Generator[_core.Pending[Any], Any, None]:
         """Yields the operations to wait for, in order, to close the client. No new operation can start.
 
-        Raises `UnknownOutcome` if a sent event is not confirmed as written.
+        Raises if a sent event is not confirmed as written, unless its error was raised before.
         """
         if os.getpid() != self._process:
             # The connection belongs to the parent process, which closes it.
@@ -169,12 +169,18 @@ class Connection:
                 yield resource._close_operation()
             except BusError as problem:
                 logger.warning("cannot close a resource cleanly: %s", problem)
-        unwritten = 0
+        problems: list[BusError] = []
         while self.producers:
             _, producer = self.producers.popitem()
-            unwritten += yield producer.close(max(0.0, end - time.monotonic()))
-        if unwritten:
-            raise UnknownOutcome(f"{unwritten} events that were sent may not be written", "UNKNOWN_OUTCOME")
+            try:
+                if count := (yield producer.close(max(0.0, end - time.monotonic()))):
+                    raise UnknownOutcome(f"{count} events that were sent may not be written", "UNKNOWN_OUTCOME")
+            except BusError as problem:
+                problems.append(problem)
+        for other in problems[1:]:
+            problems[0].add_note(str(other))
+        if problems:
+            raise problems[0]
 
     def end(self, limit: float) -> None:
         """Runs `close_operations` in this thread."""
@@ -204,18 +210,27 @@ atexit.register(_core.silence_before_exit)
 
 
 @atexit.register
-def close_all() -> None:
-    """Gives sent events time to be written at exit, even if the client was never closed."""
-    ends = exit_hooks.copy()
+def close_at_exit() -> None:
+    if not close_all():
+        _core.fail_exit()
+
+
+def close_all() -> bool:
+    """Gives sent events time to be written at exit, even if the client was never closed. Returns whether they were."""
+    ends: list[Callable[[], bool | None]] = [*exit_hooks]
     ends += [partial(connection.end, EXIT_SECONDS) for connection in list(_open)]
     ends.append(lambda: _core.settled().wait(EXIT_SECONDS))
-    run_at_exit(ends)
+    return run_at_exit(ends)
 
 
-def run_at_exit(ends: Iterable[Callable[[], None]]) -> None:
+def run_at_exit(ends: Iterable[Callable[[], bool | None]]) -> bool:
+    """Runs all, and returns `False` if one has raised or returned that."""
+    has_succeeded = True
     for end in ends:
         try:
-            end()
+            has_succeeded &= end() is not False
         except BusError as problem:
             # Print to stderr so that this is seen even if logs are not.
-            print(f"arqonbus: at exit: {problem}", file=sys.stderr)
+            print(f"arqonbus: at exit: {problem}", *getattr(problem, "__notes__", ()), sep="\n", file=sys.stderr)
+            has_succeeded = False
+    return has_succeeded

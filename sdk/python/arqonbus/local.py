@@ -26,7 +26,7 @@ from typing import Any, Self
 
 from ._platform import require_unix
 from .client import BusClient
-from .connection import close_all
+from .connection import close_at_exit
 from .errors import BusError
 from .process_tree import ProcessTree
 
@@ -230,6 +230,6 @@ if hasattr(os, "register_at_fork"):
 def _stop_all() -> None:
     if _running:
         # Clients first, so that their buffered events are written.
-        close_all()
+        close_at_exit()
     for local in list(_running):
         local.close()

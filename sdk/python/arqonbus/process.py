@@ -75,25 +75,26 @@ def guard_exit() -> None:
 
 
 def _exit(status: int) -> NoReturn:
-    """`os._exit`, after the events that were sent with arqonbus are flushed."""
+    """`os._exit`, after the events that were sent with arqonbus are flushed. A loss turns the status 0 into 1."""
+    is_written = True
     try:
         util = sys.modules.get("multiprocessing.util")
         if _is_guarded and is_child() and util is not None and util.is_exiting():
             # A `multiprocessing` child is exiting normally: also requeue its jobs and commit its offsets.
             from .connection import close_all
 
-            close_all()
+            is_written = close_all()
         elif status == 0:
             from .connection import exit_hooks, run_at_exit
 
             # Hardware must not stay on while jobs are being submitted.
             _core.silence_before_exit()
-            run_at_exit(exit_hooks)
+            is_written = run_at_exit(exit_hooks)
         _core.silence_before_exit()
-        _core.flush_before_exit(EXIT_SECONDS)
+        is_written &= _core.flush_before_exit(EXIT_SECONDS)
     finally:
         # This function may have been pickled to a process that has not installed it.
-        (_os_exit or os._exit)(status)
+        (_os_exit or os._exit)(status or int(not is_written))
 
 
 def exit_child(raised: object) -> NoReturn:

@@ -10,7 +10,7 @@ from typing import Any
 import numpy
 import pytest
 
-from arqonbus import BusClient, Change, Closed, Invalid, NotFound, new_event
+from arqonbus import BusClient, BusError, Change, Closed, Invalid, NotFound, new_event
 
 RECORDS = numpy.array([(1, "x")], dtype=[("Offset", "<i2"), ("name", object)])
 
@@ -210,3 +210,14 @@ def test_dict_payload_is_valid_json(bus: BusClient, topic: str) -> None:
     document = {"text": 'ä"\n', "deep": [{"n": 1.5}], "none": None}
     bus.publish(topic, document)
     assert [json.loads(payload) for payload in read(bus, topic)] == [document]
+
+
+def test_an_existing_topic_must_meet_the_stated_options(bus: BusClient, topic: str) -> None:
+    name, day = f"day-{topic}", 86_400
+    bus.create_topic(name, retention=day)
+    bus.create_topic(name)
+    bus.create_topic(name, retention=day / 2)
+    with pytest.raises(BusError, match="exists with retention"):
+        bus.create_topic(name, retention=7 * day)
+    with pytest.raises(BusError, match="exists with compression none, not zstd"):
+        bus.create_topic(name, compression="zstd")

@@ -97,3 +97,12 @@ def test_streams_in_an_event_loop(local_bus: LocalBus, streams: str) -> None:
             assert [numpy.frombuffer(chunk.payload, int)[0] for chunk in chunks] == list(range(300))
 
     asyncio.run(main())
+
+
+def test_a_reused_name_is_read_at_its_newest_recording(bus: BusClient, streams: str) -> None:
+    for text, count in ((b"old", 1), (b"new", 200)):
+        with bus.begin_stream(streams, "microphone") as writer:
+            for _ in range(count):
+                writer.write(text)
+    assert list(bus.read_streams(streams, "microphone"))[-1] == StreamEnd("microphone", 200, None)
+    assert list(bus.read_streams(streams, "microphone", start="earliest"))[-1] == StreamEnd("microphone", 1, None)

@@ -221,7 +221,9 @@ def apply(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:
             raise _unapplied(name, str(change), f"arqon queue set {topic}", problem) from None
         if left := [*removed, *(["schedule"] if recorded_cron and not cron else [])]:
             advice = "start a worker with `admin` on the queue once, or ask an administrator to remove it"
-            logger.error("%s no longer declares %s, which cannot be removed (%s); %s", name, ", ".join(left), problem, advice)
+            logger.error(
+                "%s no longer declares %s, which cannot be removed (%s); %s", name, ", ".join(left), problem, advice
+            )
     if cron:
         _set_schedule(bus, name, topic, options)
 

@@ -44,7 +44,10 @@ def test_a_queue_belongs_to_the_first_app_that_uses_it(local_bus, bus, jobs, rol
         app.bus = client
         return app.task(name=name)(lambda: app_name)
 
-    needs = {"worker": [f"subscribe:{jobs}", f"publish:{name}.results", f"execute:{name}"], "submitter": [f"publish:{jobs}"]}
+    needs = {
+        "worker": [f"subscribe:{jobs}", f"publish:{name}.results", f"execute:{name}"],
+        "submitter": [f"publish:{jobs}"],
+    }
     identity = "--key", f"{local_bus.info['data']}/token.pem", "--tenant", "local", "--subject", role
     token = local_bus.run("token", *identity, *(f"--permission={it}" for it in needs[role])).strip()
     with BusClient.connect(local_bus.url, token=token) as restricted:
