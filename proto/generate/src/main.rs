@@ -86,7 +86,6 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         "TopicDescription.compaction",
         "TopicDescription.app_versions",
         "TopicDescription.growth",
-        "TopicDescription.task",
     ]
     .map(|name| format!("{PACKAGE}{name}"));
     let builder = rare.iter().fold(builder, tonic_prost_build::Builder::boxed);

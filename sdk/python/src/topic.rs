@@ -104,7 +104,7 @@ impl From<TopicDescription> for Topic {
     fn from(description: TopicDescription) -> Self {
         let compaction = description.compaction.as_deref().copied();
         let seconds = |time_ms| Duration::from_millis(time_ms).as_secs_f64();
-        let task = description.task.as_deref().cloned().unwrap_or_default();
+        let task = description.task.clone().unwrap_or_default();
         Self {
             task: (task.app().to_owned(), task.settings().to_owned(), task.cron().to_owned()),
             compact: compaction.is_some(),

@@ -379,7 +379,7 @@ impl TopicApi {
             queue: topic.queue_settings().map(Box::new),
             schemas: topic.schema_list().to_vec(),
             app_versions: None,
-            task: topic.task.clone().map(Box::new),
+            task: topic.task.clone(),
             growth: topic.growth_description().map(Box::new),
             restore_hold: topic.restore_hold,
         }
