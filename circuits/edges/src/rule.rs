@@ -2,6 +2,7 @@
 
 use arqon_expressions::{CompileError, Expression, ResultType, Value};
 use arqon_proto::limits::HOP_COUNT_MAX;
+use arqon_proto::provenance::HANDOVER_SCHEMA;
 use arqon_proto::{
     ARTIFACTS_HEADER, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass,
     is_job_header, is_tombstone, retried_run,
@@ -14,8 +15,8 @@ use ring::digest::{Context, SHA256};
 use crate::{job_options::JobOptions, source::SourceEvent};
 
 /// The newest version of edge definitions, written from format 20 on. Version 2, from format 7, ignores job ids when it
-/// chooses a partition. Version 1 also rounds the numbers that it copies, keeps `ARRAY_HEADERS` on a new payload and has
-/// no job options.
+/// chooses a partition, and takes a handover's reference for a good result. Version 1 also rounds the numbers that it
+/// copies, keeps `ARRAY_HEADERS` on a new payload and has no job options.
 pub const LANGUAGE: u32 = 3;
 /// Headers that describe the payload, and become wrong when it is replaced.
 const ARRAY_HEADERS: [&str; 2] = ["arqonbus-dtype", "arqonbus-shape"];
@@ -115,7 +116,12 @@ impl Rule {
     }
 
     fn takes_result(&self, event: &SourceEvent<'_>) -> bool {
-        self.results == Results::All || (self.results == Results::Failed) == is_failed(event)
+        let is_handover = self.definition.language >= 3 && event.record.schema == HANDOVER_SCHEMA;
+        match self.results {
+            Results::Good => !is_failed(event) && !is_handover,
+            Results::Failed => is_failed(event),
+            Results::All => true,
+        }
     }
 
     fn derive(&self, edge_id: u64, event: &SourceEvent<'_>) -> Result<Option<(u32, Record)>, String> {

@@ -270,8 +270,15 @@ mod tests {
     }
 
     #[test]
+    fn a_handover_is_neither_a_good_nor_a_failed_result() {
+        let edges = [edge("good", ""), Edge { results: "failed".into(), ..edge("bad", "") }];
+        assert!(outputs(&edges, HANDOVER_SCHEMA, r#"{"handover":{"topic":"b.jobs"}}"#).is_empty());
+    }
+
+    #[test]
     fn an_edge_does_not_see_the_calls_of_a_replayed_handover() {
-        let copied = outputs(&[edge("copy", "")], HANDOVER_SCHEMA, r#"{"handover":{"topic":"b.jobs"},"call":{}}"#);
+        let all = Edge { results: "all".into(), ..edge("copy", "") };
+        let copied = outputs(&[all], HANDOVER_SCHEMA, r#"{"handover":{"topic":"b.jobs"},"call":{}}"#);
         assert_eq!(copied[0].1.payload, r#"{"handover":{"topic":"b.jobs"}}"#);
     }
 }

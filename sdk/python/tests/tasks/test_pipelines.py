@@ -93,6 +93,24 @@ def test_listings_histories_and_waits_have_the_final_outcome(app, bus, local_bus
     assert bus.history(topic, pipeline=False).to_pandas().outcome[0] == "handed-over"
 
 
+def test_a_circuit_passes_on_results_and_not_references(app, bus):
+    @app.task(partitions=1)
+    def down(n: int) -> int | Call[int]:
+        return down.call(n - 1) if n else 7
+
+    app.start()
+    assert down.submit(2).result() == 7
+    name = down.topic.removesuffix(".jobs")
+    target = bus.create_topic(f"{name}.copies", partitions=1).name
+    edge = {"name": "copy", "from": f"{name}.results", "to": target, "start": "earliest"}
+    metadata = {"name": name.replace(".", "-")}
+    bus.circuits.apply(
+        {"apiVersion": "arqonbus/v1", "kind": "Circuit", "metadata": metadata, "spec": {"edges": [edge]}}
+    )
+    eventually(lambda: bus.offset_at(target, 0, "latest") > 0)
+    assert [event.json() for event in bus.consume(target, start="earliest", stop_at_end=True)] == [7]
+
+
 def test_a_retry_resumes_at_the_failed_members_and_then_their_joins(app, bus, local_bus, arqon, tree):
     tree.broken.update({2: ValueError(), 4: Retry(0)})
     app.start()
