@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from arqonbus import App, BusClient, BusError, Invalid
+from arqonbus import App, BusClient, BusError, Invalid, JobMessage
 from arqonbus.testing import LocalBus, evaluate
 
 WAIT = 120
@@ -122,10 +122,15 @@ def test_only_a_boolean_is_a_declaration(bus: BusClient, jobs: str) -> None:
 def test_a_manifest_repeats_effects_only_when_told_to(
     local_bus: LocalBus, bus: BusClient, jobs: str, tmp_path: Path
 ) -> None:
-    sent: list[object] = []
+    sent: list[JobMessage] = []
+
+    def mail(_: BusClient, job: JobMessage) -> object:
+        sent.append(job)
+        return {}
+
     with local_bus.connect() as worker:
         worker.register_operator(jobs, jobs)
-        worker.subscribe(jobs, lambda _, job: sent.append(job) or {}, replays="also")
+        worker.subscribe(jobs, mail, replays="also")
         worker.start()
         bus.submit(jobs, {}).result(WAIT)
         name = bus.replays.start(jobs, f"{jobs}@1", allow_effects=True)
