@@ -327,8 +327,11 @@ fn edges_between_queues_drop_duplicates_but_not_each_others_jobs() {
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"1\n");
     let is_done = |name: &str| edge(&cluster, "c", name)["lag"] == 0;
     eventually("the edges catch up", Duration::from_secs(60), || ["one", "x", "y"].into_iter().all(is_done));
-    let ready = |topic| documents(&mut cluster.arqon(&["job", "list", topic, "--state", "ready", "--json"]), b"").len();
-    assert_eq!([ready("one.jobs"), ready("both.jobs")], [1, 4]);
+    let waiting = |topic: &str| {
+        let listed = documents(&mut cluster.arqon(&["job", "list", topic, "--state", "waiting", "--json"]), b"");
+        listed[0]["jobs"].as_array().unwrap().len()
+    };
+    assert_eq!([waiting("one.jobs"), waiting("both.jobs")], [1, 4]);
     cluster.stop();
 }
 
