@@ -68,6 +68,30 @@ fn replay(cluster: &Cluster, name: &str, count: u64) -> Role {
 }
 
 #[test]
+fn an_undeleted_queue_keeps_its_promotion() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = prepare(folder.path(), "bus");
+    let cluster = Cluster::start(1, &data);
+    text(&cluster, "topic create a.jobs", "");
+    let live = worker(&cluster, "--operator a@1");
+    text(&cluster, "publish a.jobs --wait", "job\n");
+    drop(live);
+    let candidate = replay(&cluster, "r", 1);
+    text(&cluster, "replay promote r --retire 1 --min-jobs 1", "");
+    drop(candidate);
+    let promotions = || one(&cluster, "replay list")["promotions"].clone();
+    let before = promotions();
+    assert_eq!(before.as_array().unwrap().len(), 1);
+    let backup = folder.path().join("backup").display().to_string();
+    text(&cluster, &format!("cluster backup --to {backup}"), "");
+    text(&cluster, "topic delete a.jobs --all --yes", "");
+    assert_ne!(promotions(), before);
+    text(&cluster, &format!("topic undelete a.jobs --from {backup} --yes"), "");
+    assert_eq!(promotions(), before);
+    cluster.stop();
+}
+
+#[test]
 fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     let folder = tempfile::tempdir().unwrap();
     let old = prepare(folder.path(), "old");
