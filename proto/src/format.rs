@@ -82,6 +82,7 @@ features! {
     19  HeldTime           "Job ids, producers, schedules and provider keys survive a wrong clock."
     19  PartitionRecovery  "Recovery of one partition from its surviving replica."
     19  JobIdCounts        "The queue setting `job_ids`."
+    20  JobIdPayloads      "Job ids remember their payload or their parent, and a queue may have more of them."
     20  JobSubmitters      "The jobs of a client that may only publish record their submitter."
     20  StackedPolicies    "Bindings that add to the wider ones, and several policies for one pattern."
     20  NewGroups          "A new worker group skips the jobs that have ended, also those of deleted groups."

@@ -105,10 +105,16 @@ pub const JOB_DELAY_MS_MAX: u64 = 366 * 24 * 3_600_000;
 pub const PRIORITY_MAX: i32 = 9;
 /// A producer-assigned job id.
 pub const JOB_ID_SIZE_MAX: usize = 1 << 10;
-/// Job ids that a partition keeps for deduplication, unless its queue sets more. The oldest is evicted first.
-pub const JOB_ID_COUNT_MAX: usize = 200_000;
+/// Job ids from callers that a partition remembers, unless its queue sets more. Further new ids are refused.
+pub const JOB_ID_COUNT_MAX: usize = 10_000_000;
 /// The most that a queue may set.
-pub const JOB_IDS_SETTING_MAX: usize = 2_000_000;
+pub const JOB_IDS_SETTING_MAX: usize = 20_000_000;
+/// Other job ids that a partition remembers, such as those of circuits and restores. The oldest is evicted first.
+pub const RECENT_JOB_ID_COUNT: usize = 200_000;
+/// The most that a queue's `job_ids` raises that to.
+pub const RECENT_JOB_ID_COUNT_MAX: usize = 2_000_000;
+/// Derived job ids that a partition remembers beyond that, because the jobs that derived them are open.
+pub const HELD_JOB_ID_COUNT_MAX: usize = 3_000_000;
 /// How long a partition keeps a job id for deduplication, in milliseconds of batch time.
 pub const JOB_ID_EXPIRY_MS: u64 = 24 * 3_600_000;
 /// Scheduled jobs per partition that are not yet due.

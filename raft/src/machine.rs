@@ -227,6 +227,10 @@ impl Machine {
     /// Saves a checkpoint if the next entry starts a segment. Without one, a trim to here reads and applies all that it
     /// deletes.
     fn save_at_segment_end(&mut self) -> io::Result<()> {
+        // A large state, such as millions of job ids, would be written far more often than the log has grown by its size.
+        if self.checkpoint_size > CHECKPOINT_INTERVAL_BYTES.max(self.unsaved_bytes) {
+            return Ok(());
+        }
         if let Some(size) = self.log.segment_size_before(RaftIndex(self.next_index()))
             && self.with_inner("writing a checkpoint", |inner| inner.may_keep_checkpoint())?
         {

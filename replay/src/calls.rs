@@ -7,7 +7,7 @@ use arqon_compare::{Call, Calls, Outcome};
 use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_SCHEMA};
 use arqon_proto::{
     DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, LARGE_PAYLOAD_LABEL,
-    NEEDS_HEADER, PRIORITY_HEADER, RESTORED_ID_PREFIX, TTL_HEADER, wire,
+    NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_derived_id, parse_retry_id, wire,
 };
 use arqon_sdk::{Client, Event, TOMBSTONE_HEADER};
 use base64::Engine;
@@ -30,7 +30,6 @@ const OPTION_HEADERS: [(&str, &str); 8] = [
     ("fairness_key", FAIRNESS_KEY_HEADER),
     ("tombstone", TOMBSTONE_HEADER),
 ];
-const RETRY_ID_PREFIX: &str = "retry-";
 
 /// The value of [`CALLS_HEADER`].
 #[derive(Default, Serialize, Deserialize)]
@@ -187,23 +186,13 @@ pub(crate) async fn of_result(client: &Client, result: &Event) -> Result<Calls, 
     made.load(client).await
 }
 
-/// Whether an SDK or the bus has chosen this job id, so that it differs between runs.
-pub(crate) fn is_generated(id: &str) -> bool {
-    let starts_with_hash =
-        |text: &str| text.get(..32).is_some_and(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    let is_position = |text: &str| text.split('-').map(|number| number.parse::<u64>().is_ok()).eq([true, true]);
-    ["step-", "child-", "join-"].iter().any(|prefix| id.strip_prefix(prefix).is_some_and(starts_with_hash))
-        || id.strip_prefix(RETRY_ID_PREFIX).is_some_and(is_position)
-        || id.starts_with(RESTORED_ID_PREFIX)
-}
-
 pub(crate) fn explicit_id(job: &Event) -> Option<&str> {
-    job.headers.get(JOB_ID_HEADER).map(String::as_str).filter(|id| !is_generated(id))
+    job.headers.get(JOB_ID_HEADER).map(String::as_str).filter(|id| !is_derived_id(id))
 }
 
 /// Whether the job is a manual retry, which lacks the options of its first run.
 pub(crate) fn is_retry(job: &Event) -> bool {
-    job.headers.get(JOB_ID_HEADER).is_some_and(|id| id.starts_with(RETRY_ID_PREFIX) && is_generated(id))
+    job.headers.get(JOB_ID_HEADER).is_some_and(|id| parse_retry_id(id).is_some())
 }
 
 pub(crate) fn delay_ms_of(job: &Event) -> u64 {
@@ -314,18 +303,6 @@ async fn arguments_of(client: &Client, call: &Event, members: Vec<wire::Event>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_ids_that_the_application_has_chosen_are_options() {
-        let hash = "0123456789abcdef0123456789abcdef";
-        for id in [format!("step-{hash}"), format!("child-{hash}"), format!("join-{hash}-0/3"), "retry-0-17".to_owned()]
-        {
-            assert!(is_generated(&id), "{id}");
-        }
-        for id in ["step-1", "child-of-7", "retry-payment-7", "retry-7", hash] {
-            assert!(!is_generated(id), "{id}");
-        }
-    }
 
     #[test]
     fn a_result_without_a_readable_header_lists_no_calls() {

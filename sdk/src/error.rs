@@ -171,8 +171,16 @@ impl Error {
         wire::Error { code, exact: exact.into(), message, ..Default::default() }.into()
     }
 
-    /// The error for an event that a policy blocked or quarantined.
+    /// The error for an event that a policy blocked or quarantined, or a job that was refused for its id.
     pub(crate) fn blocked(event: &wire::BlockedRecord) -> Self {
+        if event.code != 0 {
+            let message = match event.reasons.first() {
+                Some(reason) => reason.clone(),
+                None if event.code() == ErrorCode::TopicFull => "the queue accepts no new job ids now".to_owned(),
+                None => "the job id belongs to a job with another payload".to_owned(),
+            };
+            return wire::Error { code: event.code, message, field: "job_id".to_owned(), ..Default::default() }.into();
+        }
         let action = if event.quarantined { "a policy quarantined the event" } else { "a policy blocked the event" };
         let reasons = event.reasons.join("; ");
         let message = match &*reasons {

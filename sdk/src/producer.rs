@@ -19,7 +19,6 @@ mod congestion;
 mod dedup;
 pub(crate) mod delivery;
 mod failures;
-mod id_window;
 pub(crate) mod in_flight;
 pub(crate) mod lane;
 mod layout;

@@ -45,6 +45,15 @@ impl Default for Policies {
     }
 }
 
+fn has_job_id(batch: &Batch) -> bool {
+    let mut has_id = false;
+    let read = arqon_proto::records::<arqon_proto::DecodeError>(batch, |_, record| {
+        has_id |= record.header(arqon_proto::JOB_ID_HEADER).is_some();
+        Ok(())
+    });
+    has_id || read.is_err()
+}
+
 impl Policies {
     /// Evaluates a published batch, and records in the request which policies were applied.
     ///
@@ -68,6 +77,10 @@ impl Policies {
         }
         if verdict.blocked.iter().any(|blocked| blocked.quarantined) {
             // Only the Spine can quarantine events.
+            return Ok(batch);
+        }
+        if verdict.batch.as_ref().is_some_and(has_job_id) {
+            // The Spine compares the payloads of a job id as they were sent.
             return Ok(batch);
         }
         let refusal = verdict.refusal(&policy);

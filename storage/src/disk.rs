@@ -9,6 +9,7 @@ pub(crate) mod descriptors;
 pub(crate) mod faulty;
 pub(crate) mod limits;
 pub(crate) mod memory;
+pub(crate) mod memory_limit;
 pub(crate) mod mount;
 mod platform;
 pub(crate) mod real;

@@ -74,6 +74,7 @@ pub use disk::descriptors::Descriptors;
 pub use disk::faulty::{FaultyDisk, Operation};
 pub use disk::limits::ProcessLimits;
 pub use disk::memory::{MemoryDisk, Unsynced};
+pub use disk::memory_limit::{cgroup_memory_limit, memory_size};
 pub use disk::mount::barrier_warning;
 pub use disk::real::RealDisk;
 pub use disk::{BLOCK_SIZE, BlockFile, Disk, DiskSpace, File};

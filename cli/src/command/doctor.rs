@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use arqon_storage::{Backend, Identity, Store, barrier_warning};
+use arqon_storage::{Backend, Identity, Store, barrier_warning, cgroup_memory_limit};
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 
@@ -216,8 +216,7 @@ fn memory() -> Check {
         .and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok());
     match available {
         Some(kib) => {
-            let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let limit = cgroup_memory_limit(Path::new("/sys/fs/cgroup"), &groups).filter(|limit| *limit < kib << 10);
+            let limit = cgroup_memory_limit().filter(|limit| *limit < kib << 10);
             let bytes = limit.unwrap_or(kib << 10);
             let verdict = Status::at_least(bytes, MEMORY_WARN, 0);
             let remark = if limit.is_some() { ", the limit of this container or cgroup" } else { "" };
@@ -227,22 +226,6 @@ fn memory() -> Check {
         }
         None => Check::new("memory", Status::Warn, "unknown: /proc/meminfo cannot be read"),
     }
-}
-
-/// The lowest limit of the process's cgroup and its ancestors, in cgroup v1 or v2. `groups` is `/proc/self/cgroup`. In a
-/// container, `root` may be that cgroup itself.
-fn cgroup_memory_limit(root: &Path, groups: &str) -> Option<u64> {
-    let limits = groups.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
-            _ => return None,
-        };
-        let limit_of = |group: &Path| fs::read_to_string(mount.join(group).join(file)).ok()?.trim().parse().ok();
-        Path::new(group).ancestors().filter_map(limit_of).min()
-    });
-    limits.min()
 }
 
 fn port_free(port: u16, name: &'static str) -> Check {
@@ -266,21 +249,6 @@ mod tests {
     fn limits_warn_before_they_fail() {
         let verdicts: Vec<_> = [5, 15, 25].iter().map(|&value| Status::at_least(value, 20, 10)).collect();
         assert_eq!(verdicts, [Status::Fail, Status::Warn, Status::Ok]);
-    }
-
-    #[test]
-    fn the_lowest_memory_limit_above_a_cgroup_counts() {
-        let root = tempfile::tempdir().unwrap();
-        for (file, limit) in
-            [("a/memory.max", "700\n"), ("a/b/memory.max", "max\n"), ("memory/memory.limit_in_bytes", "900")]
-        {
-            let path = root.path().join(file);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, limit).unwrap();
-        }
-        let limits =
-            ["0::/a/b", "4:memory:/docker/1\n0::/", "0::/"].map(|groups| cgroup_memory_limit(root.path(), groups));
-        assert_eq!(limits, [Some(700), Some(900), None]);
     }
 
     #[test]

@@ -215,8 +215,12 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_first_event_and_lists_all() {
-        let blocked =
-            |record: u32, quarantined| wire::BlockedRecord { record, reasons: vec!["6 V".into()], quarantined };
+        let blocked = |record: u32, quarantined| wire::BlockedRecord {
+            record,
+            reasons: vec!["6 V".into()],
+            quarantined,
+            code: 0,
+        };
         let verdict = BatchVerdict { blocked: vec![blocked(2, false), blocked(5, true)], ..Default::default() };
         let error = verdict.refusal("pulse").unwrap();
         assert_eq!(error.message, r#"policy "pulse" blocks event 2 of the batch: 6 V; and 1 more"#);

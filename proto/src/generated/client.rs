@@ -733,6 +733,19 @@ pub struct JobStamp {
     pub submitter: u64,
     #[prost(uint32, tag = "26")]
     pub id_count_max: u32,
+    #[prost(fixed32, optional, tag = "60")]
+    pub payload_digest: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "61")]
+    pub id_parent: ::core::option::Option<JobParent>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobParent {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobOrigin {
@@ -1274,6 +1287,8 @@ pub struct BlockedRecord {
     pub reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "3")]
     pub quarantined: bool,
+    #[prost(enumeration = "ErrorCode", tag = "4")]
+    pub code: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Duplicate {
@@ -1306,6 +1321,8 @@ pub struct Produce {
     pub run_us: ::prost::alloc::vec::Vec<u64>,
     #[prost(enumeration = "Partitioner", tag = "10")]
     pub partitioner: i32,
+    #[prost(bool, tag = "20")]
+    pub restores: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Produced {
@@ -1323,8 +1340,6 @@ pub struct Produced {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "7")]
     pub batch_limit: ::core::option::Option<BatchLimit>,
-    #[prost(uint64, optional, tag = "8")]
-    pub job_id_window_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownJob {

@@ -818,6 +818,10 @@ pub struct ControlRecord {
     pub compaction: ::core::option::Option<CompactionCommand>,
     #[prost(uint64, optional, tag = "40")]
     pub held_time_ms: ::core::option::Option<u64>,
+    #[prost(bytes = "bytes", tag = "50")]
+    pub job_id_secret: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "51")]
+    pub job_id_release: ::core::option::Option<JobIdRelease>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimeHold {
@@ -1432,6 +1436,30 @@ pub struct JobsState {
     pub id_count_max: u32,
     #[prost(uint64, tag = "32")]
     pub ids_complete_from_ms: u64,
+    #[prost(bytes = "bytes", tag = "40")]
+    pub given_ids: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "41")]
+    pub derived_ids: ::core::option::Option<DerivedJobIds>,
+    #[prost(bytes = "bytes", tag = "42")]
+    pub id_secret: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DerivedJobIds {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub young: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub held: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<JobParent>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobIdRelease {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub derived_end: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub open_parents: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PinState {

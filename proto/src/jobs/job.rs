@@ -61,6 +61,8 @@ pub const AFTER_TIMEOUT_HEADER: &str = "arqonbus-after-timeout-ms";
 pub const RETRY_OF_HEADER: &str = "arqonbus-retry-of";
 /// See the table above.
 pub const APP_VERSION_HEADER: &str = "arqonbus-app-version";
+/// On the follow-up of a join: a digest of its members, which a repeated join must match.
+pub const MEMBERS_HEADER: &str = "arqonbus-members";
 /// Starts the names of the headers that list the jobs of a join.
 pub(crate) const AFTER_JOBS_PREFIX: &str = "arqonbus-after-jobs-";
 /// The name of the schedule that submitted a job.
@@ -203,13 +205,35 @@ pub fn parse_retry_id(id: &str) -> Option<(u32, u64)> {
     partition.parse().ok().zip(offset.parse().ok())
 }
 
+/// Whether an SDK or the bus has derived this job id from another job, so that it differs between runs of a pipeline.
+#[must_use]
+pub fn is_derived_id(id: &str) -> bool {
+    let starts_with_hash = |text: &str| text.get(..32).is_some_and(is_hash);
+    ["step-", "child-", "join-"].iter().any(|prefix| id.strip_prefix(prefix).is_some_and(starts_with_hash))
+        || parse_retry_id(id).is_some()
+        || id.starts_with(RESTORED_ID_PREFIX)
+}
+
+/// Whether a named sweep or map has derived this job id from the payload: `NAME/DIGEST/N/RUN`.
+#[must_use]
+pub fn is_sweep_id(id: &str) -> bool {
+    let mut parts = id.rsplit('/');
+    (0..2).all(|_| parts.next().is_some_and(|number| number.parse::<u64>().is_ok()))
+        && parts.next().is_some_and(is_hash)
+        && parts.next().is_some()
+}
+
+fn is_hash(text: &str) -> bool {
+    text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// The id of the run before this one, if `id` is that of a retry by a Python sweep of 0.3.0: `NAME/DIGEST/N/RUN`.
 #[must_use]
 pub fn previous_sweep_id(id: &str) -> Option<String> {
     let (point, run) = id.rsplit_once('/')?;
     let digest = point.rsplit('/').nth(1)?;
     let previous = run.parse::<u64>().ok()?.checked_sub(1)?;
-    (digest.len() == 32 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| format!("{point}/{previous}"))
+    is_hash(digest).then(|| format!("{point}/{previous}"))
 }
 
 /// The partition and offset of the run that a job in `topic` retries. Both [`retry_headers`] must name it, so a client
@@ -455,6 +479,19 @@ mod tests {
         };
         let expected = format!("[\n{}\n]\n", JOB_OPTIONS.iter().map(entry).collect::<Vec<_>>().join(",\n"));
         assert!(include_str!("../../job-options.json") == expected, "job-options.json should be:\n{expected}");
+    }
+
+    #[test]
+    fn derived_ids_are_told_from_those_of_callers() {
+        let hash = "0123456789abcdef0123456789abcdef";
+        for id in [format!("step-{hash}"), format!("child-{hash}"), format!("join-{hash}-0/3"), "retry-0-17".to_owned()]
+        {
+            assert!(is_derived_id(&id), "{id}");
+        }
+        for id in ["step-1", "child-of-7", "retry-payment-7", "retry-7", hash] {
+            assert!(!is_derived_id(id), "{id}");
+        }
+        assert!(is_sweep_id(&format!("a/b/{hash}/1/0")) && !is_sweep_id(&format!("a/{hash}/1")));
     }
 
     #[test]

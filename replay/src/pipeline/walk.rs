@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use arqon_admin::Error;
 use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_SCHEMA};
-use arqon_proto::{JOB_ID_HEADER, TopicClass};
+use arqon_proto::{JOB_ID_HEADER, TopicClass, is_derived_id};
 use arqon_sdk::Event;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesOrdered, StreamExt};
@@ -20,7 +20,6 @@ use super::case::{ASSUMED_HEADER, STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
 use super::plan::{NOT_REPLAY_SAFE, Side};
 use super::runner::OpenCase;
 use super::{Action, Step, Trace, Via};
-use crate::calls::is_generated;
 
 /// On the result of a replayed follow-up that did not read its replayed members. It may have read the live ones.
 pub const MEMBERS_UNREAD_HEADER: &str = "arqonbus-members-unread";
@@ -77,7 +76,7 @@ impl<'a> Recorded<'a> {
             Some(recorded) => {
                 copy_identity(recorded, &mut input);
                 // An id that the application has chosen is an option of the call, which the new version may drop.
-                let is_inherited = |id: &&String| is_generated(id) || matches!(via, Via::Edge(_));
+                let is_inherited = |id: &&String| is_derived_id(id) || matches!(via, Via::Edge(_));
                 if let Some(id) = recorded.headers.get(JOB_ID_HEADER).filter(is_inherited) {
                     input.headers.entry(JOB_ID_HEADER.to_owned()).or_insert_with(|| id.clone());
                 }

@@ -5,7 +5,8 @@ mod versions;
 use std::{collections::VecDeque, fmt, time::Duration};
 
 use arqon_proto::{
-    AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, RETRY_OF_HEADER, limits,
+    AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER,
+    RETRY_OF_HEADER, is_derived_id, limits,
 };
 
 use self::versions::Versions;
@@ -55,6 +56,8 @@ pub struct JoinWriter {
     producer: Producer,
     follow_up: (Producer, NewEvent),
     id: Option<String>,
+    /// The digest of the members that have their own id or key, which the join's id alone does not deduplicate.
+    own_members: Option<u128>,
     /// The acknowledged jobs, and their handles.
     joined: JoinedJobs,
     jobs: Vec<JobHandle>,
@@ -145,6 +148,7 @@ impl Client {
             producer: self.producer(topic, ProducerOptions::default()).await?,
             follow_up: (follow_up_producer, VersionPin::current().apply(job)),
             id,
+            own_members: None,
             joined,
             jobs: Vec::new(),
             in_flight: VecDeque::new(),
@@ -206,8 +210,16 @@ impl JoinWriter {
         if index == limits::JOINED_COUNT_MAX {
             return Err(Error::invalid("jobs", format!("of one join are limited to {index}")));
         }
-        if let Some(id) = self.id.as_ref().filter(|_| id_of(&job).is_none()) {
-            job = job.job_id(format!("{id}/{index}"));
+        if let Some(id) = &self.id {
+            let default_id = format!("{id}/{index}");
+            let own_id = id_of(&job).filter(|own| *own != default_id);
+            if own_id.is_some() || !job.key.is_empty() {
+                let member = format!("{:?} {index} {own_id:?} ", self.own_members);
+                self.own_members = Some(xxhash_rust::xxh3::xxh3_128(&[member.as_bytes(), &job.key[..]].concat()));
+            }
+            if own_id.is_none() {
+                job = job.job_id(default_id);
+            }
         }
         if self.in_flight.len() == IN_FLIGHT_COUNT_MAX || (index == 1 && self.may_resume) {
             self.await_oldest().await?;
@@ -257,12 +269,12 @@ impl JoinWriter {
     /// Waits until all jobs are acknowledged, and submits the follow-up.
     ///
     /// # Errors
-    /// A job or the follow-up was not stored, or [`Error::Invalid`] if the join's id was used before for other jobs.
+    /// A job or the follow-up was not stored, for example because the join's id was used before for other jobs.
     pub async fn finish(self) -> Result<Join, Error> {
         Ok(self.finish_or_find().await?.0)
     }
 
-    /// As [`Self::finish`], and also returns whether the join's id already existed. It then keeps its earlier payloads.
+    /// As [`Self::finish`], and also returns whether the join's id already existed.
     ///
     /// # Errors
     /// As [`Self::finish`].
@@ -273,6 +285,12 @@ impl JoinWriter {
         }
         let (producer, mut job) = self.follow_up;
         job.headers.extend(self.joined.to_headers());
+        if let Some(digest) = self.own_members
+            && id_of(&job).is_some_and(|id| !is_derived_id(id))
+            && header_of(&job, MEMBERS_HEADER).is_none()
+        {
+            job = job.header(MEMBERS_HEADER, format!("{digest:032x}"));
+        }
         let job = self.follow_up_versions.pin(&self.pin, job);
         let receipt = VersionPin::default().run(producer.publish(job)).await?;
         let follow_up = self.client.job(&receipt);

@@ -308,9 +308,6 @@ impl InFlight {
     fn resolve(&mut self, index: usize, produced: wire::Produced) {
         let slot = &mut self.slots[index];
         self.router.record_write(&slot.produce.topic, &produced.topic_id);
-        if let Some(window_ms) = produced.job_id_window_ms {
-            super::id_window::warn(&slot.produce.topic, window_ms);
-        }
         slot.state = State::Resolved;
         (self.stall, self.full_since) = (None, None);
         if let Some(waiter) = slot.waiter.take() {

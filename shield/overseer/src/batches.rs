@@ -106,7 +106,7 @@ pub(crate) fn evaluate_batch(
                 reasons_size += evaluation.reasons.iter().map(String::len).sum::<usize>();
                 let reasons = if reasons_size > REASONS_SIZE_MAX { Vec::new() } else { evaluation.reasons };
                 let quarantined = matches!(evaluation.verdict, Verdict::Quarantine);
-                blocked.push(wire::BlockedRecord { record: index, reasons, quarantined });
+                blocked.push(wire::BlockedRecord { record: index, reasons, quarantined, ..Default::default() });
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ use arqon_proto::{
     wire::{BlockedRecord, Duplicate},
 };
 
-pub use self::start::StartError;
+pub use self::{codes::job_ids_refused, start::StartError};
 
 /// Retry delay returned to clients while a node is starting, in milliseconds.
 const STARTING_RETRY_MS: u32 = 200;
@@ -38,7 +38,7 @@ pub enum ErrorKind {
     Invalid,
     /// The token does not allow it.
     Denied,
-    /// A policy blocked these events of the batch. An empty list means all of them.
+    /// A policy blocked these events of the batch, or their schemas or job ids are refused. An empty list means all of them.
     Blocked(Vec<BlockedRecord>),
     NotFound,
     AlreadyExists,

@@ -8,6 +8,7 @@
 //!   traces          OpenTelemetry spans and their export
 //!   tenants         each tenant's use of rates, bytes, connections and job slots on this node
 //!   state           a partition's state machine (`arqon_state`), shared between Raft and the leader
+//!   job_id_memory   the memory that job ids take on this node
 //!   peer            typed requests to other nodes
 //!   schemas         checks events against JSON Schemas
 //!   cron            cron expressions in a time zone
@@ -29,6 +30,7 @@ pub mod config;
 pub mod cron;
 pub mod error;
 pub mod extensions;
+pub mod job_id_memory;
 pub mod operators;
 pub mod panics;
 pub mod peer;

@@ -117,7 +117,7 @@ impl TopicSchemas {
             if let Err(reason) = self.check(event) {
                 reasons_size += reason.len();
                 let reason = if reasons_size <= REASONS_SIZE_MAX { reason } else { "schema mismatch".to_owned() };
-                refused.push(wire::BlockedRecord { record: index, reasons: vec![reason], quarantined: false });
+                refused.push(wire::BlockedRecord { record: index, reasons: vec![reason], ..Default::default() });
             }
             Ok::<_, DecodeError>(())
         })?;

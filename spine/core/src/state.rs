@@ -10,6 +10,8 @@ use tokio::sync::watch;
 
 pub use arqon_state::*;
 
+use crate::job_id_memory::{JobIdMemory, JobIdShare};
+
 /// Applied and in-flight state under one lock, so that an entry is in exactly one of the two.
 #[derive(Debug, Default)]
 pub struct Shared {
@@ -29,9 +31,15 @@ pub struct PartitionMachine {
     edges: watch::Sender<u64>,
     /// How many jobs are scheduled, and the time of the first.
     scheduled: watch::Sender<(usize, u64)>,
+    job_id_share: Option<Arc<JobIdShare>>,
 }
 
 impl PartitionMachine {
+    /// An empty state, whose job ids count towards `job_id_memory`.
+    pub fn new(job_id_memory: Option<Arc<JobIdMemory>>) -> Self {
+        Self { job_id_share: job_id_memory.map(|node| Arc::new(JobIdShare::new(node))), ..Self::default() }
+    }
+
     /// Locks the state. Never hold the guard across an await.
     ///
     /// # Panics
@@ -80,6 +88,10 @@ impl PartitionMachine {
         self.scheduled.send_if_modified(|known| std::mem::replace(known, scheduled) != scheduled);
     }
 
+    fn publish_job_id_size(&self, state: &PartitionState) {
+        self.job_id_share.iter().for_each(|share| share.set(state.jobs().ids().size() as u64));
+    }
+
     fn publish_edges(&self, version: u64) {
         self.edges.send_if_modified(|known| std::mem::replace(known, version) != version);
     }
@@ -95,6 +107,7 @@ impl StateMachine for PartitionMachine {
         let outcome = shared.state.apply(batch)?;
         assert!(!(planted::has(Bug::ApplyPanics) && has_panic_trigger(batch)), "planted bug");
         shared.in_flight.applied(batch);
+        self.publish_job_id_size(&shared.state);
         let log_start = shared.state.log_start();
         let edges = shared.state.edges().version();
         let scheduled = scheduled(&shared.state);
@@ -131,6 +144,7 @@ impl StateMachine for PartitionMachine {
         self.publish_archive_index(&state);
         self.publish_log_start(state.log_start());
         self.publish_scheduled(scheduled(&state));
+        self.publish_job_id_size(&state);
         *self.lock() = Shared { state, in_flight: InFlight::default() };
         self.edges.send_modify(|_| {});
         Ok(())

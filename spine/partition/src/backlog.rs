@@ -14,8 +14,8 @@ pub struct Backlog {
     pub queues: Vec<QueueDepth>,
     /// Only for jobs topics.
     pub scheduled_count: Option<u64>,
-    /// Only for jobs topics: how far back all job ids are known.
-    pub job_id_window_ms: Option<u64>,
+    /// Only for jobs topics: how many ids of callers it remembers, and its limit.
+    pub job_ids: Option<(u64, u64)>,
     /// Only for dead-letter topics.
     pub open_dead_letter_count: Option<u64>,
     /// The circuit edges that read this partition.
@@ -74,6 +74,7 @@ impl Backlog {
         add_undelivered_ages(replica, &mut queues).await;
         let edges = edge_lags(replica, circuits, retained.end);
         let schedules = schedules(replica);
+        let job_id_count_max = crate::jobs::job_ids::IdLimit::of_queue(replica) as u64;
         let shared = replica.machine.lock();
         let jobs = shared.state.jobs();
         let open_dead_letter_count = (replica.class == TopicClass::Dead).then(|| {
@@ -83,8 +84,7 @@ impl Backlog {
         Self {
             queues,
             scheduled_count: (replica.class == TopicClass::Jobs).then(|| jobs.scheduled_count() as u64),
-            job_id_window_ms: (replica.class == TopicClass::Jobs)
-                .then(|| jobs.id_window_ms(replica.services.held_time_ms())),
+            job_ids: (replica.class == TopicClass::Jobs).then(|| (jobs.ids().given_count() as u64, job_id_count_max)),
             open_dead_letter_count,
             edges,
             consumer_groups: shared.state.consumers().iter().map(consumer_offsets).collect(),

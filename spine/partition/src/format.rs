@@ -7,8 +7,12 @@
 
 use std::sync::Arc;
 
-use arqon_proto::wire::{self, queue_command::Command};
+use arqon_proto::{
+    Feature, TopicClass,
+    wire::{self, queue_command::Command},
+};
 use arqon_raft::ProposeError;
+use bytes::Bytes;
 use tokio::{
     sync::watch,
     time::{Duration, sleep},
@@ -56,12 +60,21 @@ async fn raise(replica: &Replica, submissions: &WeakSubmitQueue) -> Result<(), P
 fn next_entry(replica: &Replica) -> Option<wire::ControlRecord> {
     let format = replica.settings().format;
     let logged = replica.machine.lock().state.format();
-    (logged < format).then(|| {
+    let needs_secret = replica.class == TopicClass::Jobs
+        && format >= Feature::JobIdPayloads.format()
+        && replica.machine.lock().state.jobs().ids().secret().is_none();
+    (logged < format || needs_secret).then(|| {
         let command = Some(Command::RaiseFormat(wire::RaiseFormatCommand { format }));
         wire::ControlRecord {
             queue: vec![wire::QueueCommand { group: String::new(), command }],
             rig: Vec::from_iter(unrecorded_pulse(replica, logged)),
+            job_id_secret: if needs_secret { new_secret() } else { Bytes::new() },
             ..Default::default()
         }
     })
+}
+
+#[expect(clippy::disallowed_methods, reason = "readers must not be able to guess the key")]
+fn new_secret() -> Bytes {
+    Bytes::copy_from_slice(&rand::random::<[u8; 32]>())
 }

@@ -60,7 +60,7 @@ pub(super) fn status(replica: &Replica, older_workers: Option<bool>) -> Option<w
     Some(wire::PartitionGrowth {
         limited_for: if is_within_share { settings.partition_count } else { 0 },
         older_workers,
-        job_ids_ms: state.jobs().ids_expire_ms().saturating_sub(now_ms),
+        job_ids_ms: state.jobs().ids().last_expiry_ms().saturating_sub(now_ms),
     })
 }
 

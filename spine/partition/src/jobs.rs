@@ -4,6 +4,7 @@
 //!   writing    admission.rs       checks and stamps a batch, with the next two
 //!              job_stamps.rs      job options and artifact references
 //!              lease_stamps.rs    lease tokens and outcomes of results
+//!              job_ids.rs         refuses reused job ids, and forgets old ones
 //!              moved_keys.rs      refuses jobs whose key has moved to another partition
 //!              merged_results.rs  one entry for the results of several workers
 //!              failed_results.rs  counts failures by operator version
@@ -20,6 +21,7 @@
 pub(super) mod admission;
 pub(super) mod artifacts;
 pub(super) mod failed_results;
+pub(super) mod job_ids;
 pub(super) mod job_stamps;
 pub(super) mod join_holds;
 pub(super) mod lease_stamps;

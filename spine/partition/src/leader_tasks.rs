@@ -12,6 +12,7 @@ use super::{
     Replica,
     circuits::Circuits,
     consumers::ConsumerGroups,
+    jobs::job_ids::release_job_ids,
     log::{Compactor, Holds, PolicyGate, Retention, SizeLimits, Uploader, Writer},
     metadata_sync::MetadataSync,
     queue::{
@@ -96,6 +97,7 @@ impl LeaderTasks {
                 ("releasing joins", release_joins(replica.clone(), self.joins.clone(), scheduler()).boxed()),
                 ("firing schedules", schedules.run().boxed()),
                 ("expiring jobs", expire_jobs(replica.clone(), self.queue.clone()).boxed()),
+                ("forgetting job ids", release_job_ids(replica.clone(), leading.clone()).boxed()),
                 ("ending stranded jobs", end_stranded_jobs(replica.clone(), self.queue.clone()).boxed()),
                 ("reporting the progress of replays", replay_progress::report(replica.clone()).boxed()),
             ]);

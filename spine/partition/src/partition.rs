@@ -159,7 +159,7 @@ impl Partition {
         services: Arc<dyn Services>,
         metrics: Arc<PartitionMetrics>,
     ) -> Result<Self, OpenError> {
-        let machine = PartitionMachine::default();
+        let machine = PartitionMachine::new(services.job_id_memory());
         let group = host.open(spec, Box::new(machine.clone())).await?;
         let replica = Replica::new(group, machine, facts, partition, services, metrics);
         Ok(Self { parts: Arc::new(Parts::start(Arc::new(replica))) })

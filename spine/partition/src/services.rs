@@ -9,7 +9,7 @@ mod steps;
 use std::sync::{Arc, atomic::AtomicUsize};
 
 use arqon_proto::{NodeId, wire};
-use arqon_spine_core::{archive::NodeArchive, tenants::Tenant, traces::Tracer};
+use arqon_spine_core::{archive::NodeArchive, job_id_memory::JobIdMemory, tenants::Tenant, traces::Tracer};
 
 pub use self::{
     clock::ClockServices,
@@ -49,6 +49,16 @@ pub trait Services:
 
     /// A one-line reason to reject new records if the disks of the replicas on `nodes` are nearly full.
     fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String>;
+
+    /// The memory that the job ids of the node's replicas take.
+    fn job_id_memory(&self) -> Option<Arc<JobIdMemory>> {
+        None
+    }
+
+    /// A reason to refuse new job ids if one of `nodes` has no memory for them.
+    fn job_id_rejection(&self, _nodes: &[NodeId]) -> Option<String> {
+        None
+    }
 
     /// The operators that may want the jobs of `queue` later.
     fn busy_operators(&self, _queue: &wire::TopicConfig) -> Vec<arqon_spine_core::operators::BusyOperator> {

@@ -400,6 +400,14 @@ impl Services for NodeServices {
         self.health.storage_rejection(nodes)
     }
 
+    fn job_id_memory(&self) -> Option<Arc<arqon_spine_core::job_id_memory::JobIdMemory>> {
+        Some(self.health.job_id_memory.clone())
+    }
+
+    fn job_id_rejection(&self, nodes: &[NodeId]) -> Option<String> {
+        self.health.job_id_rejection(nodes)
+    }
+
     fn busy_operators(&self, queue: &wire::TopicConfig) -> Vec<arqon_spine_core::operators::BusyOperator> {
         self.operators.busy(queue)
     }

@@ -793,14 +793,33 @@ fn format_20_matches_its_fixture() {
     };
     let pulse = wire::OpenPulse { reason: "upgraded".into(), ..Default::default() };
     let rig = vec![wire::RigCommand { command: Some(wire::rig_command::Command::Open(pulse)) }];
+    let job = |id: u8, payload_digest, parent: Option<u64>| {
+        let id_parent = parent.map(|offset| wire::JobParent { topic: "a.jobs".into(), partition: 2, offset });
+        Some(wire::JobStamp { id: vec![id; 16].into(), payload_digest, id_parent, ..Default::default() })
+    };
+    let mut jobs = data(0, 0, 0, 5, 0);
+    jobs.set_stamps(arqon_proto::encode_job_stamps([
+        job(1, None, Some(8)),
+        job(2, None, Some(9)),
+        job(3, None, Some(9)),
+        job(4, Some(77), None),
+        job(5, None, None),
+    ]));
+    let release = wire::JobIdRelease { time_ms: 0, derived_end: 2, open_parents: to_bytes(&[8].into_iter().collect()) };
     let state = after([
         control(ControlRecord { queue: vec![raise(11)], ..Default::default() }),
-        control(ControlRecord { queue: vec![raise(20)], rig, ..Default::default() }),
+        control(ControlRecord { queue: vec![raise(20)], rig, job_id_secret: vec![6; 32].into(), ..Default::default() }),
+        jobs,
+        control(ControlRecord { job_id_release: Some(release), ..Default::default() }),
     ]);
     let bytes = state_fixture("partition-state-v20.bin", &state.checkpoint());
     assert_eq!(bytes, state.checkpoint());
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.format(), state.rig().status().open.len()), (20, 1));
+    let ids = state.jobs().ids();
+    let known = [1, 2, 3, 4, 5].map(|id| ids.find(&[id; 16]));
+    assert_eq!(known, [Some((0, None)), None, Some((2, None)), Some((3, Some(77))), Some((4, None))]);
+    assert_eq!(ids.secret().unwrap()[..], [6; 32]);
 }
 
 #[test]

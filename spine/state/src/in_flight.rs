@@ -3,12 +3,16 @@
 
 use std::collections::HashMap;
 
-use arqon_proto::{Batch, BatchKind, Header, Offset, ProducerStamp, Term, decode_stamps, limits, wire::Stamps};
+use arqon_proto::{
+    Batch, BatchKind, Header, Offset, ProducerStamp, Term, decode_stamps, limits,
+    wire::{JobStamp, Stamps},
+};
 use roaring::RoaringTreemap;
 
 use super::{
     PartitionState, Rejection,
     derived::{DerivedInFlight, Origin, Predecessor, SequenceCheck},
+    in_flight_ids::{IdRefusal, InFlightIds},
     results::{JobScope, by_source, runs},
 };
 
@@ -49,6 +53,7 @@ pub struct InFlight {
     producers: HashMap<[u8; 16], InFlightProducer>,
     results: InFlightResults,
     derived: DerivedInFlight,
+    ids: InFlightIds,
     /// The latest epoch issued to each producer, which may not have written under it yet.
     opened: HashMap<[u8; 16], u32>,
     /// The epoch and sequence at which unknown producers may continue.
@@ -146,6 +151,21 @@ impl InFlight {
         Ok(self.take(state, header, stamps, now_ms))
     }
 
+    /// The jobs that must be refused for their ids, by index, if the partition may have `count_max` ids of callers.
+    pub fn check_ids(
+        &self,
+        state: &PartitionState,
+        jobs: &[(u64, JobStamp)],
+        count_max: usize,
+    ) -> Vec<(u64, IdRefusal)> {
+        self.ids.check(&state.jobs, jobs, count_max)
+    }
+
+    /// Counts the job ids of an admitted batch as in flight.
+    pub fn admit_ids(&mut self, admission: &Admission, jobs: &[(u64, JobStamp)]) {
+        self.ids.add(admission.base_offset.0, jobs);
+    }
+
     /// Checks that an edge's outputs directly follow the applied and in-flight ones. Changes nothing.
     ///
     /// # Errors
@@ -210,6 +230,7 @@ impl InFlight {
     /// Rolls back the last admitted batch. The caller must be certain that it was not proposed.
     pub fn withdraw(&mut self, header: &Header, stamps: Option<&Stamps>, admission: Admission) {
         self.next_offset -= u64::from(header.record_count);
+        self.ids.remove_from(self.next_offset);
         if let Some(before) = admission.before
             && let Some(flight) = self.producers.get_mut(&header.producer_id)
         {
@@ -230,10 +251,12 @@ impl InFlight {
             self.producers.clear();
             self.results.clear();
             self.derived.clear();
+            self.ids.remove_from(0);
         }
         if header.term != self.term || header.kind != BatchKind::Data {
             return;
         }
+        self.ids.remove_before(header.next_offset().0);
         if let Some(flight) = self.producers.get_mut(&header.producer_id)
             && flight.epoch == header.producer_epoch
         {

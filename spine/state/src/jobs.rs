@@ -23,19 +23,16 @@ use std::{
 };
 
 use arqon_proto::{
-    DecodeError, Feature, limits,
+    DecodeError, Feature,
     wire::{self, JobStamp, JobsCommand, JobsState, Withdrawal},
 };
-use bytes::{BufMut, BytesMut};
 use roaring::RoaringTreemap;
 
 use super::offsets::{to_bytes, to_offsets};
 
-use self::ids::Ids;
+pub(crate) use self::ids::Id;
+pub use self::ids::{DueIds, Ids, Parents};
 use crate::JobsOutcome;
-
-/// Size of an id in a checkpoint: id, offset, batch time.
-const ID_SIZE: usize = 32;
 
 /// Job state of a partition that is independent of the per-group queues.
 #[derive(Debug, Default, PartialEq)]
@@ -109,25 +106,24 @@ impl Jobs {
         let mut known = Vec::new();
         for (index, job) in jobs {
             let offset = base_offset + index;
-            if job.id_count_max > 0 && job.id_count_max != self.ids.count_max && job.origin.is_none() {
-                self.ids.set_limit(job.id_count_max);
+            if job.id_count_max > 0 && job.origin.is_none() {
+                self.ids.set_recent_count_max(job.id_count_max);
             }
             if let Some(first) = self.record_one(offset, time_ms, job) {
                 known.push(wire::KnownJob { offset, first: self.latest_run(first) });
             }
         }
-        let job_id_window_ms = self.ids.expire(time_ms).then(|| self.ids.window_ms(time_ms));
-        JobsOutcome { known, job_id_window_ms }
+        self.ids.expire(time_ms);
+        JobsOutcome { known }
     }
 
-    /// How far back from `time_ms` all job ids are known.
-    pub fn id_window_ms(&self, time_ms: u64) -> u64 {
-        self.ids.window_ms(time_ms)
+    /// The job ids that the partition remembers.
+    pub fn ids(&self) -> &Ids {
+        &self.ids
     }
 
-    /// Keeps the ids of the jobs from `offset` on as if they had been submitted at `time_ms`.
-    pub(crate) fn renew_ids(&mut self, offset: u64, time_ms: u64) {
-        self.ids.renew(offset, time_ms);
+    pub(crate) fn ids_mut(&mut self) -> &mut Ids {
+        &mut self.ids
     }
 
     /// Indexes the jobs that can expire. One that is written after its expiry, as by a restore, stays available to replays.
@@ -152,9 +148,7 @@ impl Jobs {
         } else if let Some(retry) = job.retry_of.and_then(|run| self.retry_of(run)) {
             self.parked.insert(offset);
             return Some(retry);
-        } else if let Ok(id) = <[u8; 16]>::try_from(&job.id[..])
-            && let Some(first) = self.ids.register(id, offset, time_ms)
-        {
+        } else if let Some(first) = self.ids.register(job, offset, time_ms) {
             self.parked.insert(offset);
             return Some(first);
         } else if job.firing.as_ref().is_some_and(|firing| !self.firings.record_job(firing, offset)) {
@@ -263,11 +257,6 @@ impl Jobs {
         self.scheduled.first().map(|(due_ms, _)| *due_ms)
     }
 
-    /// When all job ids have expired; 0 if there are none.
-    pub fn ids_expire_ms(&self) -> u64 {
-        self.ids.in_order.back().map_or(0, |(time_ms, _)| time_ms.saturating_add(limits::JOB_ID_EXPIRY_MS))
-    }
-
     /// Number of scheduled jobs.
     pub fn scheduled_count(&self) -> usize {
         self.scheduled.len()
@@ -356,7 +345,7 @@ impl Jobs {
 
     /// The offset of the job with this id.
     pub fn offset_of_id(&self, id: &[u8]) -> Option<u64> {
-        self.ids.first.get(id.first_chunk::<16>()?).copied()
+        self.ids.offset_of(id.first_chunk::<16>()?)
     }
 
     /// Withdrawn jobs whose results are not written yet, by offset.
@@ -423,12 +412,6 @@ impl Jobs {
         }
         let mut before = 0;
         let due_gaps = self.scheduled.iter().map(|(due_ms, _)| due_ms - std::mem::replace(&mut before, *due_ms));
-        let mut ids = BytesMut::with_capacity(self.ids.in_order.len() * ID_SIZE);
-        for (time_ms, id) in &self.ids.in_order {
-            ids.extend_from_slice(id);
-            ids.put_u64_le(self.ids.first.get(id).copied().unwrap_or_default());
-            ids.put_u64_le(*time_ms);
-        }
         let priorities = self
             .by_priority
             .iter()
@@ -442,9 +425,6 @@ impl Jobs {
             priorities: priorities.collect(),
             moved_first,
             moved_to,
-            ids: ids.freeze(),
-            id_count_max: self.ids.count_max,
-            ids_complete_from_ms: self.ids.complete_from_ms,
             withdrawn: self.withdrawn.values().cloned().collect(),
             paused: self.paused.iter().cloned().collect(),
             cancelled: to_bytes(&self.cancelled),
@@ -455,11 +435,12 @@ impl Jobs {
             retried: self.retries.to_current.keys().copied().collect(),
             retries: self.retries.to_current.values().copied().collect(),
             expiring: to_bytes(&self.expiring),
+            ..self.ids.encode()
         })
     }
 
     pub(crate) fn decode(state: JobsState) -> Result<Self, DecodeError> {
-        let mut jobs = Self::default();
+        let mut jobs = Self { ids: Ids::decode(&state)?, ..Self::default() };
         if state.due_gaps.len() != state.due_offsets.len() || state.moved_first.len() != state.moved_to.len() {
             return Err(DecodeError::Value { field: "scheduled jobs", value: state.due_gaps.len() as u64 });
         }
@@ -480,16 +461,6 @@ impl Jobs {
             let moved = if is_deferred { &mut jobs.deferred } else { &mut jobs.moved };
             moved.put(first, now);
         }
-        for entry in state.ids.chunks(ID_SIZE) {
-            let number =
-                |at: usize| entry.get(at..at + 8).and_then(|bytes| Some(u64::from_le_bytes(bytes.try_into().ok()?)));
-            let (Some(id), Some(offset), Some(time_ms)) = (entry.first_chunk::<16>(), number(16), number(24)) else {
-                return Err(DecodeError::Truncated { what: "job ids", need: ID_SIZE, have: entry.len() });
-            };
-            jobs.ids.register(*id, offset, time_ms);
-        }
-        jobs.ids.count_max = state.id_count_max;
-        jobs.ids.complete_from_ms = state.ids_complete_from_ms;
         jobs.paused = state.paused.into_iter().collect();
         jobs.cancelled = to_offsets(&state.cancelled, "offsets of jobs")?;
         jobs.lanes = Lanes::decode(state.lanes)?;

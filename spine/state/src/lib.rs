@@ -25,6 +25,7 @@
 //!   ranges.rs      a map from offset ranges to values
 //!   offsets.rs     a set of offsets
 //!   in_flight.rs   entries that the leader has proposed but not yet applied
+//!   in_flight_ids.rs  their job ids, and which jobs the leader refuses for their ids
 //! ```
 //!
 //! This code is deterministic, with no clock, randomness or I/O: replicas that applied the same entries have
@@ -43,6 +44,7 @@ mod fixtures;
 mod handovers;
 mod history;
 mod in_flight;
+mod in_flight_ids;
 mod jobs;
 mod lanes;
 pub mod layouts;
@@ -78,7 +80,8 @@ pub use derived::{Derived, Inherited, OutOfSequence, Predecessor, surviving_end}
 pub use edges::{Edge, Edges, is_newer};
 pub use history::{REASON_SIZE_MAX, truncated};
 pub use in_flight::{Admission, InFlight};
-pub use jobs::{Jobs, iter_from};
+pub use in_flight_ids::IdRefusal;
+pub use jobs::{DueIds, Ids, Jobs, Parents, iter_from};
 pub use lanes::LaneKey;
 pub use offsets::{Offsets, to_bytes, to_offsets};
 pub use queue::{Lease, LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
@@ -146,9 +149,6 @@ pub struct JobsOutcome {
     /// Jobs whose id already belongs to another job.
     #[prost(message, repeated, tag = "1")]
     pub known: Vec<wire::KnownJob>,
-    /// As in [`wire::Produced`].
-    #[prost(uint64, optional, tag = "2")]
-    pub job_id_window_ms: Option<u64>,
 }
 
 /// The part of one command that had no effect.
@@ -279,6 +279,10 @@ impl PartitionState {
             }
         }
         record.held_time_ms.into_iter().for_each(|time_ms| self.hold_time(time_ms, header));
+        if self.format >= Feature::JobIdPayloads.format() {
+            self.jobs.ids_mut().set_secret(&record.job_id_secret);
+            record.job_id_release.iter().for_each(|release| self.jobs.ids_mut().release(release));
+        }
         record.forgotten.iter().for_each(|queue| self.results.forget(queue));
         self.partition_count_min = self.partition_count_min.max(record.partition_count_min);
         self.write_fence = self.write_fence.max(record.write_fence);
@@ -324,7 +328,7 @@ impl PartitionState {
     fn hold_time(&mut self, time_ms: u64, header: &Header) {
         let offset = self.time_hold.take().map_or(header.base_offset.0, |hold| hold.offset);
         match time_ms {
-            0 => self.jobs.renew_ids(offset, header.time_ms),
+            0 => self.jobs.ids_mut().renew(offset, header.time_ms),
             _ => self.time_hold = Some(wire::TimeHold { time_ms, offset }),
         }
     }

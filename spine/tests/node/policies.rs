@@ -41,6 +41,7 @@ impl PolicyEngine for Words {
             let mut record = record.to_record();
             match &*record.payload {
                 b"bad" | b"odd" => blocked.push(wire::BlockedRecord {
+                    code: 0,
                     record: index,
                     reasons: vec!["a bad word".to_owned()],
                     quarantined: &*record.payload == b"odd",

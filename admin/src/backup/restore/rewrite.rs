@@ -148,7 +148,7 @@ impl<'a> Rewriter<'a> {
             // A run has one retry, however late a second one was submitted.
             Some(_) if stamp.is_some_and(|stamp| stamp.retry_of.is_some()) => {}
             Some(id) => {
-                let owner = self.ids.owner_of(&id, first, time_ms);
+                let owner = self.ids.owner_of(&id, first, time_ms, stamp);
                 // The new topic may remember fewer ids than the old one did at that time.
                 is_distant_duplicate = first > owner.offset && owner.number < self.ids.beyond_default_count;
                 if owner.is_reuse && first >= owner.offset {
@@ -210,26 +210,31 @@ struct Owner {
     time_ms: u64,
     /// Whether an earlier job had the id too.
     is_reuse: bool,
+    /// Whether the old topic kept the id however many others came.
+    is_lasting: bool,
 }
 
 impl RecentJobIds {
     /// The job that owns `id`, which may be this one.
-    fn owner_of(&mut self, id: &str, offset: u64, time_ms: u64) -> Owner {
+    fn owner_of(&mut self, id: &str, offset: u64, time_ms: u64, stamp: Option<&JobStamp>) -> Owner {
         let id = job_id_stamp(id);
         let known = self.owners.get(&id).copied();
-        let is_remembered =
-            |owner: &Owner| owner.number >= self.forgotten_count && time_ms < owner.time_ms + limits::JOB_ID_EXPIRY_MS;
+        let is_remembered = |owner: &Owner| {
+            (owner.is_lasting || owner.number >= self.forgotten_count)
+                && time_ms < owner.time_ms + limits::JOB_ID_EXPIRY_MS
+        };
+        let is_lasting = stamp.is_some_and(|stamp| stamp.payload_digest.is_some() || stamp.id_parent.is_some());
         let owner = known.filter(|owner| offset <= owner.offset || is_remembered(owner)).unwrap_or_else(|| {
             self.in_order.push_back((id, offset));
             self.count += 1;
-            Owner { number: self.count - 1, offset, time_ms, is_reuse: known.is_some() }
+            Owner { number: self.count - 1, offset, time_ms, is_reuse: known.is_some(), is_lasting }
         });
         self.owners.insert(id, owner);
         owner
     }
 
     fn end_batch(&mut self) {
-        self.beyond_default_count = self.count.saturating_sub(limits::JOB_ID_COUNT_MAX);
+        self.beyond_default_count = self.count.saturating_sub(limits::RECENT_JOB_ID_COUNT);
         self.forgotten_count =
             self.forgotten_count.max(self.beyond_default_count.min(self.count.saturating_sub(self.count_max)));
         while self.in_order.len() > limits::JOB_IDS_SETTING_MAX
@@ -309,7 +314,7 @@ mod tests {
             let rewriter = &mut Rewriter::new(&saved, true);
             let headers = [(JOB_ID_HEADER, "a")];
             restored(rewriter, (0, 1), &headers, Some(JobStamp { id_count_max, ..Default::default() }));
-            rewriter.ids.count += limits::JOB_ID_COUNT_MAX;
+            rewriter.ids.count += limits::RECENT_JOB_ID_COUNT;
             rewriter.ids.end_batch();
             assert_eq!(restored(rewriter, (999_999, 2), &headers, None), expected);
         }

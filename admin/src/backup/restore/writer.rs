@@ -168,7 +168,13 @@ impl<'a> PartitionWriter<'a> {
         self.next += u64::from(count);
         let topic = target.topic.topic.clone();
         let partition = self.saved.partition;
-        let produce = wire::Produce { topic, partition, partitioner: target.topic.partitioner, ..Default::default() };
+        let produce = wire::Produce {
+            topic,
+            partition,
+            partitioner: target.topic.partitioner,
+            restores: true,
+            ..Default::default()
+        };
         self.in_flight.push_back((count, client.submit(produce, encoded.freeze()).await?));
         Ok(())
     }

@@ -57,7 +57,7 @@ pub(super) async fn submit(
     };
     let (join, existed) = submitted.await.map_err(incomplete)?;
     if existed {
-        eprintln!("arqon: a join already has this id, and keeps its payloads and results; no new job was queued");
+        eprintln!("arqon: a join already has this id; no new job was queued");
     }
     Ok((join.follow_up, join.jobs.len()))
 }

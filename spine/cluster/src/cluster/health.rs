@@ -7,13 +7,16 @@
 
 use std::{
     collections::HashMap,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use antidote::Mutex;
 use arqon_proto::NodeId;
-use arqon_spine_core::{clock::Clock, peer::status::HealthReport};
+use arqon_spine_core::{clock::Clock, job_id_memory::JobIdMemory, peer::status::HealthReport};
 use arqon_storage::{Space, SpaceState, Store};
 
 use super::{NodeClock, TokenKeys, time::PeerTime};
@@ -27,6 +30,7 @@ pub(super) struct PeerHealth {
     pub time: PeerTime,
     pub is_disk_low: bool,
     pub disk_headroom: i64,
+    pub is_job_id_memory_full: bool,
     pub is_skewed: bool,
     pub is_slow: bool,
     pub has_quarantined: Option<bool>,
@@ -42,6 +46,7 @@ pub struct Health {
     is_any_disk_low: AtomicBool,
     pub(super) lateness_ms: AtomicU64,
     pub token_keys: TokenKeys,
+    pub job_id_memory: Arc<JobIdMemory>,
     /// Whether the disk here is slow; see `slow_disk.rs`.
     pub(super) is_slow: AtomicBool,
     /// Whether reads of the local logs keep failing.
@@ -62,6 +67,7 @@ impl Health {
             is_any_disk_low: AtomicBool::new(false),
             lateness_ms: AtomicU64::new(0),
             token_keys,
+            job_id_memory: Arc::new(JobIdMemory::new(arqon_storage::memory_size())),
             is_slow: AtomicBool::new(false),
             has_failing_reads: AtomicBool::new(false),
             is_metadata_stale: AtomicBool::new(false),
@@ -102,6 +108,7 @@ impl Health {
                 || self.token_keys.lacking() > 0
                 || self.is_metadata_stale.load(Relaxed),
             token_keys: self.token_keys.own(),
+            is_job_id_memory_full: self.job_id_memory.is_full(),
             disk_headroom: Some(self.store.headroom()),
             ..HealthReport::default()
         }
@@ -123,6 +130,16 @@ impl Health {
         let up_count = nodes.iter().filter(|node| **node == self.node || others.contains_key(node)).count();
         let is_majority_left = low.is_empty() || up_count - low.len() > nodes.len() / 2;
         (!is_majority_left).then(|| format!("the disks of nodes {} are nearly full", low.join(", ")))
+    }
+
+    /// Why a partition led here, with replicas on `nodes`, must refuse new job ids; `None` if it may accept them.
+    pub fn job_id_rejection(&self, nodes: &[NodeId]) -> Option<String> {
+        let others = self.others.lock();
+        let is_full = |node: &&NodeId| match **node == self.node {
+            true => self.job_id_memory.is_full(),
+            false => others.get(node).is_some_and(|peer| peer.is_job_id_memory_full),
+        };
+        nodes.iter().find(is_full).map(|node| format!("job ids take a quarter of the memory of node {node}"))
     }
 
     /// The bytes above the reserve that this node and a quorum of `nodes` can still store, without nodes that are down.
@@ -174,8 +191,6 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arqon_storage::{Identity, MemoryDisk, Options};
 
     use super::*;
@@ -190,7 +205,15 @@ mod tests {
 
     fn peer(is_disk_low: bool) -> PeerHealth {
         let time = PeerTime { at: Uptime::now(), wall_ms: Clock::default().now_ms(), held: None };
-        PeerHealth { time, is_disk_low, disk_headroom: 0, is_skewed: false, is_slow: false, has_quarantined: None }
+        PeerHealth {
+            time,
+            is_disk_low,
+            disk_headroom: 0,
+            is_job_id_memory_full: false,
+            is_skewed: false,
+            is_slow: false,
+            has_quarantined: None,
+        }
     }
 
     #[tokio::test]
@@ -209,6 +232,14 @@ mod tests {
         assert!(health.storage_rejection(&nodes).unwrap().contains("nodes 2, 3 are nearly full"));
         health.record(vec![(NodeId(2), peer(false))], 3);
         assert_eq!(health.storage_rejection(&nodes), None);
+    }
+
+    #[tokio::test]
+    async fn job_ids_are_refused_while_any_replica_has_no_memory_for_them() {
+        let health = health();
+        health.record(vec![(NodeId(2), PeerHealth { is_job_id_memory_full: true, ..peer(false) })], 3);
+        assert_eq!(health.job_id_rejection(&[NodeId(1), NodeId(3)]), None);
+        assert!(health.job_id_rejection(&[NodeId(1), NodeId(2)]).unwrap().ends_with("node 2"));
     }
 
     #[tokio::test]

@@ -134,6 +134,7 @@ impl HealthMonitor {
                 time: PeerTime { at, wall_ms: report.wall_ms, held: report.held_time },
                 is_disk_low: report.is_disk_low,
                 disk_headroom: report.disk_headroom(),
+                is_job_id_memory_full: report.is_job_id_memory_full,
                 is_skewed: report.is_skewed,
                 is_slow: report.is_slow,
                 has_quarantined: report.has_quarantined,

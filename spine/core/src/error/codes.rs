@@ -5,11 +5,30 @@ use arqon_proto::{
     wire::{self, ErrorCode},
 };
 
-use super::{Error, ErrorKind};
+use arqon_state::IdRefusal;
+
+use super::{Error, ErrorKind, error};
+
+/// How many refused jobs of a batch get a reason.
+const REASON_COUNT_MAX: usize = 200;
 
 /// An unrecognized wire error, minus the fields that [`Error`] already holds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Foreign(Box<wire::Error>);
+
+/// The error for a batch in which these jobs are refused for their ids, each with its index and the reason.
+///
+/// It has the form of a policy's, so that producers of every release resend the batch's other jobs.
+pub fn job_ids_refused(jobs: Vec<(u32, IdRefusal, String)>) -> Error {
+    let message = jobs.first().map(|(.., reason)| reason.clone()).unwrap_or_default();
+    let blocked = jobs.into_iter().enumerate().map(|(index, (record, refusal, reason))| {
+        let code = if refusal == IdRefusal::Full { ErrorCode::TopicFull } else { ErrorCode::AlreadyExists };
+        // The reasons of a large batch would not fit in a frame.
+        let reasons = if index < REASON_COUNT_MAX { vec![reason] } else { Vec::new() };
+        wire::BlockedRecord { record, reasons, quarantined: false, code: code.into() }
+    });
+    error(ErrorKind::Blocked(blocked.collect()), message).about("job_id")
+}
 
 impl From<Error> for wire::Error {
     fn from(Error { kind, message, field, retry_after_ms }: Error) -> Self {
@@ -37,7 +56,10 @@ impl From<Error> for wire::Error {
             ErrorKind::NotApproved => Self { exact: ErrorCode::NotApproved.into(), ..of(ErrorCode::OperatorStopped) },
             ErrorKind::EffectUnknown => of(ErrorCode::EffectUnknown),
             ErrorKind::Damaged => of(ErrorCode::Damaged),
-            ErrorKind::Blocked(blocked) => Self { blocked, ..of(ErrorCode::PolicyBlocked) },
+            ErrorKind::Blocked(blocked) => {
+                let exact = blocked.first().map_or(0, |first| first.code);
+                Self { blocked, exact, ..of(ErrorCode::PolicyBlocked) }
+            }
             ErrorKind::NotLeader(address) => {
                 Self { leader_address: address.unwrap_or_default(), ..of(ErrorCode::NotLeader) }
             }

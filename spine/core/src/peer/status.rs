@@ -14,6 +14,9 @@ pub struct HealthReport {
     /// Its disk is nearly full.
     #[prost(bool, tag = "2")]
     pub is_disk_low: bool,
+    /// It has no memory for more job ids.
+    #[prost(bool, tag = "30")]
+    pub is_job_id_memory_full: bool,
     /// It knows that its clock is wrong.
     #[prost(bool, tag = "3")]
     pub is_skewed: bool,

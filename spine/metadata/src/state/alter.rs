@@ -36,6 +36,9 @@ impl MetadataState {
         if queue.job_ids > 0 {
             self.require_feature(Feature::JobIdCounts)?;
         }
+        if queue.job_ids as usize > arqon_proto::limits::RECENT_JOB_ID_COUNT_MAX {
+            self.require_feature(Feature::JobIdPayloads)?;
+        }
         self.check_compression(&config)?;
         self.check_kafka_settings(&config)?;
         self.check_message_size(&config)?;

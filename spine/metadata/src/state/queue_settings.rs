@@ -23,7 +23,7 @@ pub(super) fn changed(
         require_idempotence: change.require_idempotence.unwrap_or(known.require_idempotence),
         job_ids: change.job_ids.unwrap_or(known.job_ids),
     };
-    let allowed = limits::JOB_ID_COUNT_MAX..=limits::JOB_IDS_SETTING_MAX;
+    let allowed = limits::RECENT_JOB_ID_COUNT..=limits::JOB_IDS_SETTING_MAX;
     if let Some(count) = change.job_ids.filter(|count| !allowed.contains(&(*count as usize))) {
         let problem = format!("job_ids is {count}; it must be from {} to {}", allowed.start(), allowed.end());
         return Err(invalid("job_ids", problem));

@@ -31,7 +31,7 @@ pub(crate) fn check_and_stamp(
     let has_leases = !request.lease_tokens.is_empty();
     let author = submitter.author();
     let mut handovers = Vec::new();
-    let jobs = job_stamps::check_batch(replica, batch, has_leases, submitter, &mut handovers)?;
+    let jobs = job_stamps::check_batch(replica, batch, request, submitter, &mut handovers)?;
     if replica.topic.exclusive && author == Author::Client && !has_leases {
         check_idempotence(replica, batch, jobs.as_deref().unwrap_or_default())?;
     }

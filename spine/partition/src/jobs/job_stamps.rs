@@ -1,6 +1,6 @@
 //! Stamps for job options and artifact references, parsed and validated from record headers.
 
-use std::collections::BTreeSet;
+use std::{cell::LazyCell, collections::BTreeSet};
 
 use arqon_proto::{
     AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, JOB_ID_HEADER,
@@ -9,11 +9,12 @@ use arqon_proto::{
     limits, named_artifacts, parse_retry_id,
     provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
     records, retried_run, share_of,
-    wire::{ArtifactHold, JobStamp, ScheduleFiring, Stamps},
+    wire::{ArtifactHold, JobStamp, Produce, ScheduleFiring, Stamps},
 };
 use arqon_spine_core::error::{Error, ErrorKind, bad_batch, error, invalid};
 use prost::Message;
 
+use super::job_ids::PayloadKey;
 use super::payload_artifacts;
 use crate::{
     Replica,
@@ -62,20 +63,23 @@ impl From<Invalid> for Error {
 }
 
 /// Validates the records of a client's batch. If any job has options, returns them as one stamp per record.
-/// `has_leases` means that the batch came with lease tokens. `handovers` gets the index and the queue of each handover.
+/// `handovers` gets the index and the queue of each handover.
 /// Replaces whatever the header says about timestamps.
 pub(crate) fn check_batch(
     replica: &Replica,
     batch: &mut Batch,
-    has_leases: bool,
+    request: &Produce,
     submitter: Submitter<'_>,
     handovers: &mut Vec<(usize, String)>,
 ) -> Result<Option<Vec<Option<JobStamp>>>, Error> {
     let is_jobs_topic = replica.class == TopicClass::Jobs;
+    let has_leases = !request.lease_tokens.is_empty();
     // The broker creates such jobs, and dead letters, from existing records.
     let is_rewritten = has_leases && replica.class != TopicClass::Results;
     let times_ms = if is_jobs_topic { replica.services.times_ms() } else { (0, 0) };
     let session = if let Submitter::Client(session) = submitter { session } else { None };
+    let checks_ids = is_jobs_topic && !is_rewritten && !request.restores && submitter.author() == Author::Client;
+    let payload_key = LazyCell::new(|| PayloadKey::of(replica).filter(|_| checks_ids));
     let mut jobs = Vec::new();
     let mut timestamps = BatchTimestamps::EMPTY;
     let check_record = |index: u32, record: &RecordRef<'_>| {
@@ -107,6 +111,7 @@ pub(crate) fn check_batch(
         }
         if !stamp.id.is_empty() {
             stamp.retry_of = retry_link(replica, record).map_err(Invalid::Job)?;
+            payload_key.iter().for_each(|key| key.stamp(record, &mut stamp));
         }
         jobs.resize_with(batch.header.record_count as usize, || None);
         jobs[index as usize] = Some(stamp);
@@ -132,7 +137,7 @@ pub(crate) fn check_batch(
         return Ok(None);
     }
     if let Some(job) = jobs.iter_mut().flatten().find(|job| !job.id.is_empty()) {
-        job.id_count_max = replica.settings().queue.job_ids;
+        job.id_count_max = replica.settings().queue.job_ids.min(limits::RECENT_JOB_ID_COUNT_MAX as u32);
     }
     check_stamps(replica, jobs.iter().flatten())?;
     Ok(Some(jobs))

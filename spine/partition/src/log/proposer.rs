@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use arqon_proto::{Batch, BatchKind, BatchTimestamps, Offset, Term, TopicClass, wire, wire::Stamps};
+use arqon_proto::{Batch, BatchKind, BatchTimestamps, Offset, Term, TopicClass, decode_job_stamps, wire, wire::Stamps};
 use arqon_raft::{Applied, Proposal, ProposeError};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error},
@@ -19,7 +19,7 @@ use super::{
     policies::Evaluation,
     submit::{Chain, Counters, Proposed},
 };
-use crate::jobs::{merged_results::MergedResults, moved_keys};
+use crate::jobs::{job_ids::IdLimit, merged_results::MergedResults, moved_keys};
 use crate::{Replica, job_offer::Outcome};
 
 /// How far the held time in the log may be from the real one.
@@ -210,11 +210,15 @@ impl Proposer {
         }
         let now_ms = self.replica.services.now_ms().max(self.replica.cause_time_ms.load(Relaxed));
         self.log_held_time(term, now_ms).await.map_err(NotProposed::Failed)?;
-        let admit = |state: &PartitionState, in_flight: &mut InFlight| match edge_outputs {
-            Some((predecessor, stamps)) => in_flight.admit_derived(state, &batch.header, stamps, predecessor, now_ms),
-            None => in_flight.admit(state, &batch.header, stamps, now_ms),
+        let admission = match edge_outputs {
+            Some((predecessor, stamps)) => {
+                let admit = |state: &PartitionState, in_flight: &mut InFlight| {
+                    in_flight.admit_derived(state, &batch.header, stamps, predecessor, now_ms)
+                };
+                self.replica.with_in_flight(term, admit).map_err(NotProposed::Rejected)?
+            }
+            None => self.admit(term, &batch, stamps, now_ms)?,
         };
-        let admission = self.replica.with_in_flight(term, admit).map_err(NotProposed::Rejected)?;
         if edge_outputs.is_some() {
             self.counters.edge_batch_count.send_modify(|count| *count += 1);
         }
@@ -233,6 +237,30 @@ impl Proposer {
                 Err(NotProposed::Failed(self.replica.propose_error(&cause, false)))
             }
         }
+    }
+
+    /// Checks the batch's sequences or results, and then its job ids, and counts it as in flight.
+    fn admit(&self, term: Term, batch: &Batch, stamps: Option<&Stamps>, now_ms: u64) -> Result<Admission, NotProposed> {
+        let replica = &self.replica;
+        let has_new_jobs = replica.class == TopicClass::Jobs && stamps.is_none();
+        let jobs = if has_new_jobs { decode_job_stamps(&batch.stamps).unwrap_or_default() } else { Vec::new() };
+        if jobs.iter().any(|(_, job)| job.payload_digest.is_some()) {
+            let limit = IdLimit::now(replica);
+            let check = |state: &PartitionState, in_flight: &mut InFlight| {
+                in_flight
+                    .check(state, &batch.header, stamps)
+                    .map(|()| in_flight.check_ids(state, &jobs, limit.count_max))
+            };
+            let refusals = replica.with_in_flight(term, check).map_err(NotProposed::Rejected)?;
+            if !refusals.is_empty() {
+                return Err(NotProposed::Failed(limit.refusal(replica, batch, &refusals)));
+            }
+        }
+        let admit = |state: &PartitionState, in_flight: &mut InFlight| {
+            let admitted = in_flight.admit(state, &batch.header, stamps, now_ms);
+            admitted.inspect(|admission| in_flight.admit_ids(admission, &jobs))
+        };
+        replica.with_in_flight(term, admit).map_err(NotProposed::Rejected)
     }
 
     /// Job ids and producers expire when a batch is applied. If the next batch's timestamp is ahead of the held time, this

@@ -97,7 +97,7 @@ impl Submitted {
             return Ok(produced);
         }
         let outcome = JobsOutcome::decode(applied.outcome).expect("the state machine of this process encoded it");
-        Ok(wire::Produced { known: outcome.known, job_id_window_ms: outcome.job_id_window_ms, ..produced })
+        Ok(wire::Produced { known: outcome.known, ..produced })
     }
 
     fn count_written(&self, base_offset: Offset) {

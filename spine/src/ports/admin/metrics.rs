@@ -180,6 +180,9 @@ impl MetricWriter<'_> {
     fn health(&mut self, node: &MetricSources) -> fmt::Result {
         let health = &node.health;
         let space = health.space();
+        let ids = &health.job_id_memory;
+        self.gauge("job_id_memory_bytes", "Memory that the job ids of all replicas take", ids.size() as i64)?;
+        self.gauge("job_id_memory_limit_bytes", "The size at which new job ids are refused", ids.size_max() as i64)?;
         let size = |size: u64| i64::try_from(size).unwrap_or(i64::MAX);
         self.gauge("disk_free_bytes", "Free space on the disk of the data directory", size(space.free_size))?;
         self.gauge(

@@ -335,7 +335,7 @@ impl State {
         arqon_proto::records(&batch, |index, record| {
             if record.payload == b"blocked" {
                 let reasons = vec!["it says so".to_owned()];
-                blocked.push(wire::BlockedRecord { record: index, reasons, quarantined: false });
+                blocked.push(wire::BlockedRecord { record: index, reasons, ..Default::default() });
             }
             if record.payload == b"over the limit" {
                 rejected = Err(error(ErrorCode::TopicFull, "too many scheduled jobs", ""));

@@ -72,8 +72,11 @@ impl Backlogs {
         out.gauges("queue_oldest_ready_age_seconds", "How long the oldest ready job has been ready; 0 if none", ages)?;
         let scheduled = self.led.iter().filter_map(|led| Some((led.labels(), led.backlog.scheduled_count?)));
         out.gauges("queue_scheduled_jobs", "Delayed jobs that are not due yet", scheduled)?;
-        let windows = self.led.iter().filter_map(|led| Some((led.labels(), led.backlog.job_id_window_ms? / 1_000)));
-        out.gauges("queue_job_id_window_seconds", "How far back job ids are deduplicated; a day at most", windows)?;
+        let ids = || self.led.iter().filter_map(|led| Some((led.labels(), led.backlog.job_ids?)));
+        let counts = ids().map(|(labels, (count, _))| (labels, count));
+        out.gauges("queue_job_ids", "Job ids that callers gave in the last day", counts)?;
+        let limits = ids().map(|(labels, (_, count_max))| (labels, count_max));
+        out.gauges("queue_job_ids_limit", "The number at which new job ids are refused", limits)?;
         let dead = self.led.iter().filter_map(|led| {
             let [tenant, (_, topic), partition] = led.labels();
             let jobs_topic = ("topic", topic.strip_suffix(".dead").unwrap_or(topic));
