@@ -117,7 +117,8 @@ test("a script submits a job and waits for its result", async () => {
     '{"n": 18446744073709551615}',
   );
   assert.deepEqual([job.http, job.state, job.result?.payload], [200, "succeeded", '{"N": 18446744073709551615}']);
-  const repeated = await call<Schemas["Job"]>("POST", "/queues/upper.jobs/jobs?id=first&wait=1m", "again");
+  assert.equal((await call("POST", "/queues/upper.jobs/jobs?id=first&wait=1m", "other")).http, 409);
+  const repeated = await call<Schemas["Job"]>("POST", "/queues/upper.jobs/jobs?id=first&wait=1m", "early");
   assert.deepEqual(
     [repeated.duplicate, repeated.position, repeated.result?.payload],
     [true, "upper.jobs/0/0", "EARLY"],

@@ -82,8 +82,7 @@ pub use jobs::job::{
     LARGE_PAYLOAD_HEADER, MEMBERS_HEADER, NEEDS_HEADER, PRIORITY_HEADER, RESTORED_ID_PREFIX, RETRY_OF_HEADER,
     SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, TTL_HEADER, is_derived_id, is_in_canary_share, is_job_header,
     is_kept_by_retries, is_sweep_id, job_id_stamp, job_stamp, job_stamp_of, key_hash, parse_retry_id, pin_of,
-    previous_sweep_id, retried_run, retry_headers, share_of,
-    submitter_of,
+    previous_sweep_id, retried_run, retry_headers, share_of, submitter_of,
 };
 pub use jobs::join::JoinedJobs;
 pub use jobs::labels::{

@@ -55,13 +55,15 @@ def test_headers_are_job_options(kafka, bus, jobs):
     for value, headers in [
         (b"later", {"arqonbus-delay-ms": "3600000"}),
         (b"once", {"arqonbus-job-id": "order-17"}),
-        (b"twice", {"arqonbus-job-id": "order-17"}),
+        (b"once", {"arqonbus-job-id": "order-17"}),
         (b"urgent", {"arqonbus-priority": "5"}),
         (b"last", {}),
     ]:
         send(producer, jobs, {"value": value, "headers": headers})
     with refused("INVALID_RECORD"):
         kafka.write(jobs, b"", headers={"arqonbus-priority": "high"})
+    with refused("POLICY_VIOLATION"):
+        kafka.write(jobs, b"other", headers={"arqonbus-job-id": "order-17"})
     with bus.worker(jobs, group="workers", parallelism=1) as worker:
         for expected in b"urgent", b"once", b"last":
             job = worker.next(TIMEOUT)
@@ -75,7 +77,7 @@ def test_a_job_with_an_id_is_refused_in_the_wrong_partition(kafka, bus, name):
     [report] = kafka.write(jobs, b"", **fields)
     with refused("INVALID_RECORD"):
         kafka.write(jobs, b"", partition=1 - report.partition(), **fields)
-    assert bus.publish(jobs, job_id="order-17").duplicate
+    assert bus.publish(jobs, b"", job_id="order-17").duplicate
 
 
 def test_a_share_group_on_an_events_topic_is_refused(kafka, topic):

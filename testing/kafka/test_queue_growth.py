@@ -11,8 +11,8 @@ def test_producers_and_workers_continue_and_a_reader_gets_all_jobs_or_an_error(b
         result(kafka.admin.create_partitions([NewPartitions(jobs, 2)]))
     brokers.run("topic", "alter", jobs, "--partitions", "2")
     assert list(kafka.partitions(jobs)) == [0]
-    kafka.write(jobs, b"twice", headers={"arqonbus-job-id": "a"})
-    assert values(kafka.read(jobs, 2)) == [b"once", b"twice"]
+    kafka.write(jobs, b"once", headers={"arqonbus-job-id": "a"})
+    assert values(kafka.read(jobs, 2)) == [b"once", b"once"]
 
     visible = [b"once"]
     while bus.publish(jobs, b"plain").partition == 0:

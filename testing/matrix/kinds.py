@@ -51,7 +51,7 @@ def expires_in_an_hour(run, job):
 
 
 def is_deduplicated(run, job):
-    return run.bus.publish(run.jobs, {"case": "again"}, job_id="once").duplicate
+    return run.bus.publish(run.jobs, job.sent.payload, job_id="once").duplicate
 
 
 def submit_artifact(run):

@@ -48,8 +48,7 @@ pub enum JobCommand {
     #[command(after_help = "Examples:\n  arqon job retry demo.jobs --state failed --since 2h --yes\n  \
         arqon job retry demo.jobs/0/17\n\n\
         Each becomes a new job. A pipeline resumes at its failed step, and a failed join at its failed members. \
-        Repeating the command does not retry the same job twice, as long as its queue \
-        remembers job ids: for a day, or less if `arqon queue set --job-ids` is too low for its rate.")]
+        Repeating the command does not retry the same job twice.")]
     Retry(retry::RetryArgs),
 }
 

@@ -49,8 +49,10 @@ fn a_follow_up_runs_when_all_jobs_have_ended_however_they_ended() {
     let input = "one\n{\"error\": \"two\"}\nthree\n";
     assert_eq!(json_of(&cluster, &submit, input), json!({"jobs": 3, "follow_up": "b.jobs/0/0"}));
     assert_eq!(json_of(&cluster, &submit, input)["follow_up"], "b.jobs/0/0");
-    let error = fail(&mut cluster.arqon(&submit.split(' ').collect::<Vec<_>>()), b"other\n", 1);
-    assert!(error.contains("already names a join of 3 jobs"), "{error}");
+    for (other, job) in [("one\n", "b.jobs/0/0"), ("other\n", "a.jobs/")] {
+        let error = fail(&mut cluster.arqon(&submit.split(' ').collect::<Vec<_>>()), other.as_bytes(), 1);
+        assert!(error.contains(&format!("belongs to {job}")), "{error}");
+    }
     assert_eq!(json_of(&cluster, "job list a.jobs", "")["jobs"].as_array().unwrap().len(), 3);
     assert_eq!(json_of(&cluster, "job show b.jobs --id run", "")["wait"]["reason"], "join");
 

@@ -104,6 +104,8 @@ fn a_producer_can_wait_cancel_and_resubmit() {
     let first = publish(&cluster, &["--job-id", "order-17"], "ada\n").remove(0);
     let again = publish(&cluster, &["--job-id", "order-17"], "ada\n").remove(0);
     assert_eq!((&first["was_there"], &again["was_there"], &again["offset"]), (&json!(false), &json!(true), &json!(0)));
+    let error = fail(&mut cluster.arqon(&["publish", "demo.jobs", "--job-id", "order-17", "--wait"]), b"bob\n", 1);
+    assert!(error.contains("ALREADY_EXISTS") && error.contains("belongs to demo.jobs/0/0"), "{error}");
     let cancelled = succeed(&mut cluster.arqon(&["job", "cancel", "demo.jobs/0/1", "--reason", "ordered twice"]), b"");
     assert_eq!(cancelled, "cancelled demo.jobs/0/1\n");
     let job = show(&cluster, 0);

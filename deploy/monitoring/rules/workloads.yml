@@ -31,13 +31,21 @@ groups:
           summary: '{{ $labels.tenant }}/{{ $labels.topic }} (group "{{ $labels.group }}") is paused, and a job has waited for over six hours'
           runbook_url: docs/operating/runbook.md#arqonqueuepaused
 
-      - alert: ArqonJobIdsForgottenEarly
-        expr: min by (arqon_cluster, tenant, topic) (arqon_queue_job_id_window_seconds) < 86400
-        for: 5m
+      - alert: ArqonJobIdsNearLimit
+        expr: max by (arqon_cluster, tenant, topic) (arqon_queue_job_ids / arqon_queue_job_ids_limit) >= 0.8
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Queue {{ $labels.tenant }}/{{ $labels.topic }} forgets job ids within a day
-          runbook_url: docs/operating/runbook.md#arqonjobidsforgottenearly
+          summary: A partition of {{ $labels.tenant }}/{{ $labels.topic }} has used 80% of its job ids
+          runbook_url: docs/operating/runbook.md#arqonjobidsnearlimit
+
+      - alert: ArqonJobIdMemoryHigh
+        expr: max by (arqon_cluster, instance) (arqon_job_id_memory_bytes / arqon_job_id_memory_limit_bytes) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} has used 80% of its memory for job ids
+          runbook_url: docs/operating/runbook.md#arqonjobidmemoryhigh
 
       - alert: ArqonScheduleOverdue
         expr: max by (arqon_cluster, tenant, schedule) (arqon_schedule_overdue_seconds) > 10

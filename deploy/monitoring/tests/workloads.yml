@@ -356,20 +356,37 @@ tests:
     alert_rule_test:
       - {alertname: ArqonOperatorCredentialRejected, eval_time: 15m, exp_alerts: []}
 
-  - name: ArqonJobIdsForgottenEarly fires while the window is under a day
+  - name: ArqonJobIdsNearLimit fires from 80% of a partition's limit
     interval: 1m
     input_series:
-      - {series: 'arqon_queue_job_id_window_seconds{tenant="a", topic="pay.jobs"}', values: 86400x10 60x20 86400x10}
+      - {series: 'arqon_queue_job_ids{tenant="a", topic="pay.jobs"}', values: 79x10 80x20 10x10}
+      - {series: 'arqon_queue_job_ids_limit{tenant="a", topic="pay.jobs"}', values: 100x42}
     alert_rule_test:
-      - alertname: ArqonJobIdsForgottenEarly
+      - alertname: ArqonJobIdsNearLimit
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, tenant: a, topic: pay.jobs}
             exp_annotations:
-              summary: Queue a/pay.jobs forgets job ids within a day
-              runbook_url: docs/operating/runbook.md#arqonjobidsforgottenearly
-      - {alertname: ArqonJobIdsForgottenEarly, eval_time: 10m, exp_alerts: []}
-      - {alertname: ArqonJobIdsForgottenEarly, eval_time: 40m, exp_alerts: []}
+              summary: A partition of a/pay.jobs has used 80% of its job ids
+              runbook_url: docs/operating/runbook.md#arqonjobidsnearlimit
+      - {alertname: ArqonJobIdsNearLimit, eval_time: 10m, exp_alerts: []}
+      - {alertname: ArqonJobIdsNearLimit, eval_time: 40m, exp_alerts: []}
+
+  - name: ArqonJobIdMemoryHigh fires from 80% of a node's limit
+    interval: 1m
+    input_series:
+      - {series: 'arqon_job_id_memory_bytes{instance="a"}', values: 79x10 80x20 10x10}
+      - {series: 'arqon_job_id_memory_limit_bytes{instance="a"}', values: 100x42}
+    alert_rule_test:
+      - alertname: ArqonJobIdMemoryHigh
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: Node a has used 80% of its memory for job ids
+              runbook_url: docs/operating/runbook.md#arqonjobidmemoryhigh
+      - {alertname: ArqonJobIdMemoryHigh, eval_time: 10m, exp_alerts: []}
+      - {alertname: ArqonJobIdMemoryHigh, eval_time: 40m, exp_alerts: []}
 
   - name: ArqonScheduleOverdue fires until the firing is made
     interval: 1m

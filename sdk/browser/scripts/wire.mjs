@@ -19,7 +19,7 @@ const USED_FIELDS = {
   BatchLimit: "events bytes",
   Error: "code message field retry_after_ms duplicates log_start exact blocked",
   Duplicate: "sequence offset",
-  BlockedRecord: "record reasons",
+  BlockedRecord: "record reasons code",
   Produce: "topic partition partition_count partitioner producer_id",
   Produced: "base_offset time_ms known batch_limit producer_epoch",
   KnownJob: "offset first",

@@ -93,7 +93,8 @@ export function fromWire(error: WireError): BusError {
   });
 }
 
-function codeName(code: ErrorCode): BusErrorCode | undefined {
+/** @internal */
+export function codeName(code: ErrorCode): BusErrorCode | undefined {
   const name = (Object.keys(ErrorCode) as (keyof typeof ErrorCode)[]).find((name) => ErrorCode[name] === code);
   return name === "UNSPECIFIED" ? undefined : name;
 }

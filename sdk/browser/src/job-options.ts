@@ -2,7 +2,7 @@ import { invalid } from "./error.js";
 
 /** Job options (see docs/guides/queues.md). */
 export interface JobOptions {
-  /** Idempotency key: submitting the same id again does not create a second job. */
+  /** Idempotency key: the same id and payload create no second job, and another payload is refused. */
   id?: string;
   /** From -9 to 9. Higher priorities are delivered first. */
   priority?: number;

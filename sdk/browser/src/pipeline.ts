@@ -1,7 +1,7 @@
 import { encodeBatch } from "./batch.js";
 import type { Connection } from "./connection.js";
 import type { Partitioner } from "./codes.js";
-import { asBusError, BusError } from "./error.js";
+import { asBusError, BusError, codeName } from "./error.js";
 import { BATCH_EVENT_COUNT_MAX, BATCH_SIZE, IN_FLIGHT_COUNT_MAX } from "./limits.js";
 import { Backoff, isTransient, isOutcomeUnknown, sleep } from "./retry.js";
 import type { Produced } from "./wire.js";
@@ -398,9 +398,11 @@ function newBatch(entries: Entry[]): Batch {
 
 /** Fails the events that a policy blocked, and returns the others. */
 function withoutBlocked({ entries }: Batch, { code, message, blocked }: BusError): Entry[] {
-  const reasons = new Map(blocked.map(({ record, reasons }) => [record, reasons.join("; ") || message]));
-  reasons.forEach((reason, index) => entries.at(index)?.failed(new BusError(code, reason)));
-  return entries.filter((_, index) => !reasons.has(index));
+  for (const refused of blocked) {
+    entries.at(refused.record)?.failed(new BusError(codeName(refused.code) ?? code, refused.reasons.join("; ") || message));
+  }
+  const indices = new Set(blocked.map(({ record }) => record));
+  return entries.filter((_, index) => !indices.has(index));
 }
 
 /** Splits a batch into parts of `count` events. The sequence numbers are kept, so duplicates are still detected. */

@@ -167,6 +167,19 @@ test("equal content is stored once, whichever client uploads it first", { skip }
   assert.equal(await fromCli("bell"), await fromPage("bell"));
 });
 
+test("a job id with another payload is refused, and the rest of its batch is stored", { skip }, async () => {
+  await cluster.arqon(["topic", "create", "ids.jobs", "--partitions", "1"]);
+  const outcomes = await bus.evaluate((bus) => {
+    const publish = (id: string, payload: string) =>
+      bus.publish("ids.jobs", payload, { headers: { "arqonbus-job-id": id } }).then(
+        ({ offset }) => offset,
+        (error: unknown) => (error as Library.BusError).code,
+      );
+    return Promise.all([publish("a", "ann"), publish("a", "bob"), publish("b", "bob")]);
+  });
+  assert.deepEqual(outcomes, [0, "ALREADY_EXISTS", 1]);
+});
+
 test("concurrent uploads stay intact", { skip }, async () => {
   const intact = await bus.evaluate((bus) => {
     const texts = ["", "a", "a", "b", "c"].map((letter) => letter.repeat(600_000));

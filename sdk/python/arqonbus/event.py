@@ -118,7 +118,7 @@ class JobOptions(EventOptions, total=False):
     priority: int
     """From -9 to 9, default 0. Higher priorities are delivered first."""
     job_id: str
-    """Idempotency key: submitting the same id again does not create a second job."""
+    """Idempotency key: the same id and payload create no second job, and another payload is refused."""
     in_order: bool
     """The job waits until earlier jobs with the same key are done."""
     hardware_profile: str

@@ -37,7 +37,7 @@ class QueueChange(TypedDict, total=False):
     require_idempotence: bool
     """Exclusive queues: refuses a job with neither a producer sequence nor a job id, whose retry could fire twice."""
     job_ids: int
-    """How many job ids each partition remembers, for a day at most: 200,000 (the default) to 2,000,000."""
+    """Raises the limit of 10,000,000 job ids that each partition accepts in a day, to 20,000,000 at most."""
 
 
 @dataclass(frozen=True)
@@ -69,7 +69,7 @@ def _plain(change: QueueChange) -> dict[str, Any]:
                 raise Invalid(f"{name} is {value!r}; expected 1 or more, or None for no limit", "INVALID", field=name)
             plain[name] = value or 0
         elif name == "job_ids" and not (isinstance(value, int) and 0 < value < 1 << 32):
-            raise Invalid(f"job_ids is {value!r}; expected 200,000 to 2,000,000", "INVALID", field=name)
+            raise Invalid(f"job_ids is {value!r}; expected a number up to 20,000,000", "INVALID", field=name)
         else:
             plain[name] = value
     return plain

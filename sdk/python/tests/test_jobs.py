@@ -6,10 +6,11 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
-from arqonbus import BusClient, Invalid, Job, JobFailed, LeaseLost, NoResult, TimedOut
+from arqonbus import BusClient, BusError, Invalid, Job, JobFailed, LeaseLost, NoResult, TimedOut, new_event
 from arqonbus.testing import LocalBus
 
 
@@ -288,3 +289,37 @@ def test_a_job_that_would_expire_before_it_is_due_is_refused(bus: BusClient, job
         bus.submit(jobs, b"", delay=60, ttl=60)
     with pytest.raises(Invalid, match="ttl ends before the job is due"):
         bus.submit(jobs, b"", delay=86_400, expires=soon)
+
+
+@pytest.mark.parametrize("size", [10, 2 << 20])
+def test_a_job_id_is_refused_for_another_payload_wherever_that_is_stored(bus: BusClient, jobs: str, size: int) -> None:
+    bus.configure_queue(jobs, large_payloads=True)
+    first = bus.submit(jobs, b"a" * size, job_id="order-17")
+    assert bus.submit(jobs, b"a" * size, job_id="order-17").location == first.location
+    with pytest.raises(BusError, match="/".join(map(str, first.location))) as refusal:
+        bus.submit(jobs, b"b" * size, job_id="order-17")
+    assert (refusal.value.code, refusal.value.retryable) == ("ALREADY_EXISTS", False)
+
+
+def test_a_join_id_is_refused_for_other_members(bus: BusClient, jobs: str) -> None:
+    def join(member_id: str) -> tuple[str, int, int]:
+        return bus.submit_join(jobs, [new_event({}, job_id=member_id)], then=jobs, join_id="run").follow_up.location
+
+    assert join("a") == join("a")
+    with pytest.raises(BusError, match='the job id "run" belongs to'):
+        join("b")
+
+
+def test_a_job_id_is_compared_before_a_shield_redacts_its_payload(
+    local_bus: LocalBus, bus: BusClient, jobs: str
+) -> None:
+    local_bus.run("overseer", "add", Path(__file__).parents[3] / "shield/overseer/tests/policies/prompts.wasm")
+    local_bus.run("overseer", "bind", "prompts", jobs)
+    ann, bob = {"prompt": "1234 1234 1234 1234"}, {"prompt": "4321 4321 4321 4321"}
+    first = bus.submit(jobs, ann, job_id="card")
+    with BusClient.connect(local_bus.info["shield"], token=local_bus.token) as shield:
+        assert shield.submit(jobs, ann, job_id="card").location == first.location
+        with pytest.raises(BusError, match="has another payload"):
+            shield.submit(jobs, bob, job_id="card")
+    with bus.consume(jobs, start="earliest", stop_at_end=True) as stored:
+        assert [job.json()["prompt"] for job in stored] == ["[card]"] * 2

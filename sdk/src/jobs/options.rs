@@ -50,9 +50,9 @@ impl NewEvent {
     }
 
     /// Sets an idempotency key. Only the first job with this id is processed, and later submissions get its receipt
-    /// (see [`crate::Receipt::is_duplicate`]).
+    /// (see [`crate::Receipt::is_duplicate`]). One with another payload fails with `ALREADY_EXISTS`.
     ///
-    /// Each partition remembers ids for one day, up to the last 200,000 or its queue's `job_ids`. A job is partitioned by its key, or by its id
+    /// Each partition remembers ids for one day. A job is partitioned by its key, or by its id
     /// if it has no key, so always submit an id with the same key. A queue that gains partitions keeps that mapping
     /// until `arqon topic alter --spread-keys`.
     #[must_use]

@@ -13,6 +13,7 @@ mod groups;
 mod idempotence;
 mod idle;
 mod isolation;
+mod job_ids;
 mod jobs;
 mod lookups;
 mod outcomes;

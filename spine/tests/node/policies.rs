@@ -242,3 +242,29 @@ async fn a_batch_that_is_too_large_for_the_time_limit_is_written_in_parts() {
     assert!(refusal_counts[0] > 0 && refusal_counts[1] == refusal_counts[0], "{refusal_counts:?}");
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_id_is_refused_for_another_payload_as_it_was_sent() {
+    let mut cluster = cluster_with_evaluator().await;
+    cluster.create(0, "a.jobs", 1).await.unwrap();
+    add(&cluster, b"a module").await.unwrap();
+    bind(&cluster, "a.jobs", false).await;
+    let submit = async |cluster: &Cluster, jobs: &[(&'static str, &'static str)]| {
+        let client = client(cluster).await;
+        let producer = client.producer("a.jobs", ProducerOptions::default()).await.unwrap();
+        let mut deliveries = Vec::new();
+        for (id, payload) in jobs {
+            deliveries.push(producer.send(NewEvent::new(*payload).job_id(*id)).await.unwrap());
+        }
+        let outcomes = futures_util::future::join_all(deliveries).await.into_iter();
+        Vec::from_iter(outcomes.map(|outcome| outcome.map(|receipt| receipt.offset).map_err(|error| error.code_name())))
+    };
+    let refused = Err("ALREADY_EXISTS");
+    let outcomes = submit(&cluster, &[("a", "secret"), ("a", "******"), ("b", "other")]).await;
+    assert_eq!(outcomes, [Ok(0), refused, Ok(1)]);
+    restart_with_evaluator(&mut cluster).await;
+    let outcomes = submit(&cluster, &[("a", "******"), ("a", "secret"), ("b", "secret")]).await;
+    assert_eq!(outcomes, [refused, Ok(0), refused]);
+    assert_eq!(payloads(&client(&cluster).await, "a.jobs").await, ["******", "other", "******"]);
+    cluster.shutdown().await;
+}

@@ -24,7 +24,7 @@ pub(super) struct JobOptions {
     at: Option<SystemTime>,
     #[command(flatten)]
     delivery: DeliveryOptions,
-    /// Idempotency key: submitting the same ID again does not create a second job. Requires a single event
+    /// Idempotency key: the same ID and payload create no second job, and another payload is refused. Requires a single event
     #[arg(long, value_name = "ID", value_parser = parse_id)]
     pub(super) job_id: Option<String>,
     /// Run each job only after all earlier jobs with the same --key have finished

@@ -48,7 +48,7 @@ pub struct SetArgs {
     /// Turn --require-idempotence off
     #[arg(long)]
     no_require_idempotence: bool,
-    /// Job ids that each partition remembers, for a day at most: 200000 (the default) to 2000000
+    /// Raise the limit of 10000000 job ids that each partition accepts in a day, to 20000000 at most
     #[arg(long, value_name = "N")]
     job_ids: Option<u32>,
     #[command(flatten)]

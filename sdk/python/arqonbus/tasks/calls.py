@@ -152,9 +152,7 @@ class Call(Generic[R_co]):
         origin = Origin.of_caller(self.task.app.bus)
         if origin is None or self.task._job_options.get("job_id"):
             job_id = self.task._job_options.get("job_id")
-            job = self._submit(job_id, self._members(job_id))
-            self._warn_of_reused_id(job)
-            return TaskHandle(self.task, job)
+            return TaskHandle(self.task, self._submit(job_id, self._members(job_id)))
         job_id = origin.next_id(self._digest())
         members = self._members(job_id)
         if origin.is_repeated:
@@ -166,12 +164,6 @@ class Call(Generic[R_co]):
         if origin.is_repeated and self._resume([job]):
             job = self._submit(job_id, members, retry_of=job)
         return TaskHandle(self.task, job)
-
-    def _warn_of_reused_id(self, job: JobHandle) -> None:
-        job_id = self.task._job_options.get("job_id")
-        if job_id and (not job.receipt or job.receipt.duplicate) and self._differs_from(job):
-            message = "the job id %r already belongs to %s/%d/%d, which has other arguments; its result is returned"
-            logger.warning(message, job_id, *job.location)
 
     async def submit_async(self) -> TaskHandle[R_co]:
         """Like `submit`, without blocking the event loop."""
@@ -222,10 +214,7 @@ class Call(Generic[R_co]):
             return bus.submit(topic, self.payload, **self._options(job_id, retry_of))
         queue = (self.members[0] if self.members else self).task._queue()
         follow_up = new_event(self.payload, **self._options(job_id, retry_of))
-        join = bus.submit_join(queue.name, members, then=topic, then_payload=follow_up)
-        for member, job in zip(self.members, join.jobs, strict=True):
-            member._warn_of_reused_id(job)
-        return join.follow_up
+        return bus.submit_join(queue.name, members, then=topic, then_payload=follow_up).follow_up
 
     def _retry_members(self, members: list[_core.NewEvent]) -> None:
         """Submits the members that are missing, and retries or resumes those that have failed."""
@@ -317,11 +306,13 @@ class Call(Generic[R_co]):
         parent = scoped_job.set(job.event)
         try:
             members = self._members(job_id)
-            if step is None:
+            run = None if step is None else bus.job_at(topic, step.partition, step.latest_run or step.offset)
+            # The job with a given id may be another caller's, whose result must not count for other arguments.
+            if step is None or run is None or (self.task._job_options.get("job_id") and self._differs_from(run)):
                 if _is_retry(job.event):
                     self._retry_members(members)
                 return "/".join(map(str, (*self._submit(job_id, members).location, job_id)))
-            self._reuse_step(job, bus.job_at(topic, step.partition, step.latest_run or step.offset), members)
+            self._reuse_step(job, run, members)
             return f"{topic}/{step.partition}/{step.offset}/{job_id}"
         finally:
             scoped_job.reset(parent)

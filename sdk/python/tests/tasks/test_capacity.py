@@ -17,7 +17,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from arqonbus import App, Invalid
+from arqonbus import App, BusError, Invalid
 from arqonbus.capacity.claims import UNIT, Claim, assign
 from arqonbus.process_tree import _processes
 
@@ -228,14 +228,17 @@ def test_a_caller_is_refused_the_queue_of_a_released_app(local_bus, tmp_path, jo
             define(other).submit()
 
 
-def test_a_reused_id_with_other_arguments_is_reported(lab, caplog):
+@pytest.mark.parametrize("kind", ["call", "join", "member"])
+def test_a_reused_id_with_other_arguments_is_refused(lab, kind):
     def submit(seconds):
-        lab.plain.options(job_id="call").submit(seconds)
-        lab.plain.options(job_id="join").join([lab.tag.call(seconds)]).submit()
-        lab.plain.join([lab.tag.options(job_id="member").call(seconds)]).submit()
-        return caplog.text.count("which has other arguments")
+        member = (lab.tag.options(job_id=kind) if kind == "member" else lab.tag).call(seconds)
+        task = lab.plain if kind == "member" else lab.plain.options(job_id=kind)
+        return task.submit(seconds) if kind == "call" else task.join([member]).submit()
 
-    assert [submit(1.0), submit(1.0), submit(2.0)] == [0, 0, 3]
+    first, again = submit(1.0), submit(1.0)
+    assert (first.reference == again.reference) == (kind != "member")
+    with pytest.raises(BusError, match=f'the job id "{kind}" belongs to .*, which has another payload'):
+        submit(2.0)
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -330,3 +330,15 @@ def test_the_jobs_that_a_named_app_submits_carry_its_version(bus):
     finally:
         app.stop()
     assert pins == {"first": None} | dict.fromkeys(["child", "point", "step", "member", "follow-up"], "pinned@7")
+
+
+def test_no_attempt_hands_over_to_a_job_that_has_the_id_for_other_arguments(app, bus, tree):
+    @app.task
+    def parent(x: int) -> Call[int]:
+        return tree.leaf.options(job_id="refund-17").call(x)
+
+    bus.create_topic(parent.topic, attempts_max=2)
+    app.start()
+    assert parent.submit(1).result(60) == 1
+    with pytest.raises(JobFailed, match="has another payload"):
+        parent.submit(2).result(60)

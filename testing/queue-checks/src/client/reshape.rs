@@ -85,7 +85,8 @@ fn draw_job(job: u64, random: &mut StdRng) -> (NewEvent, JobOptions) {
         }
         1 => {
             // The range grows slowly, so ids from before each operation are repeated after it.
-            let id = format!("id-{}", random.random_range(0..=job / 6));
+            // They are derived ids, because the payloads differ.
+            let id = format!("child-{:032x}", random.random_range(0..=job / 6));
             (event.job_id(&id), JobOptions { id: Some(id), ..JobOptions::default() })
         }
         _ => (event, JobOptions::default()),

@@ -36,7 +36,9 @@ fn options(shared: &Shared, random: &mut StdRng) -> JobOptions {
     let mut options = JobOptions::default();
     if percent(random, 20) {
         // Each id is used by two consecutive jobs, possibly from different clients.
-        options.id = Some(format!("id-{}", shared.next_id.fetch_add(1, Relaxed) / 2));
+        let number = shared.next_id.fetch_add(1, Relaxed) / 2;
+        // Their payloads differ, so the second is a duplicate if the id is derived, and otherwise its batch is refused.
+        options.id = Some(if number % 4 == 3 { format!("id-{number}") } else { format!("child-{number:032x}") });
     }
     if percent(random, 25) {
         options.key = Some(format!("key-{}", random.random_range(0..KEY_COUNT)));
