@@ -120,7 +120,8 @@ def test_retries_that_were_stored_without_a_link_count(bus: BusClient, jobs: str
     worked: list[int] = []
     with squares(bus, jobs, worked):
         for run in list(bus.list_jobs(jobs)):
-            bus.submit(jobs, points[0], job_id=retry_id.format(point=run.job_id.removesuffix("/0"), run=run))
+            job_id = retry_id.format(point=run.job_id.removesuffix("/0"), run=run)
+            bus.submit(jobs, points[0], job_id=job_id, headers={"arqonbus-sweep": "old"})
         assert [point.json() for point in bus.map(jobs, points, name="old")] == [{"square": 9}] * 6
     assert len(worked) == len(list(bus.list_jobs(jobs))) - 6 == 6
 
