@@ -181,6 +181,30 @@ async fn a_result_is_never_stamped_before_its_job() {
 
 /// One of three nodes is down, and the clocks of the others are an hour apart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_fails_in_a_later_group_is_named_by_its_original_offset() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let answers = cluster.leader(RESULTS).await;
+    put(&jobs, [job("delayed", "", &[(DELAY_HEADER, "1000")])]).await;
+    cluster.shared.now_ms.store(NOW + 1_000, Ordering::Relaxed);
+    let (_, lease) = take_one(&jobs).await;
+    assert!(jobs.ack(ack(&[lease])).await.unwrap().lost.is_empty());
+    jobs.add_group("late", true).await.unwrap();
+    let dead_lettered = async {
+        while answers.status().committed == 0 {
+            let leased = jobs.work(wire::Work { group: "late".into(), ..work(1, 100) }, None).await.unwrap().0.leases;
+            if !leased.is_empty() {
+                let wire::Ack { topic, leases, .. } = ack(&leased);
+                jobs.nack(wire::Nack { topic, group: "late".into(), leases, ..Default::default() }).await.unwrap();
+            }
+        }
+    };
+    timeout(TIMEOUT, dead_lettered).await.unwrap();
+    let stamps = decode_stamps(&drain(&answers).await[0].stamps, 1).unwrap().unwrap();
+    assert_eq!(stamps.at(0).unwrap().cause().first_offset, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scheduled_job_is_never_early_when_clocks_disagree() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
