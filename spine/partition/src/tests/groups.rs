@@ -84,6 +84,7 @@ async fn the_jobs_of_a_deleted_group_stay_ended_unless_all_jobs_are_asked_for() 
     drop(jobs);
     cluster.restart().await;
     let jobs = cluster.leader(JOBS).await;
+    cluster.leader(RESULTS).await;
     assert_eq!(jobs.backlog().await.queues[0].ready_count, 1);
     assert_eq!(first_jobs(&jobs, "g").await, [0]);
     jobs.add_group("all", true).await.unwrap();

@@ -422,12 +422,10 @@ async fn an_invalid_worker_request_is_rejected_with_its_field() {
     let lease = Lease { offset: 3, attempt: 1, ..Default::default() };
     assert_eq!(jobs.nack(nack(std::slice::from_ref(&lease), u32::MAX)).await.unwrap_err().field, "delay_ms");
     assert_eq!(jobs.ack(ack(&[lease])).await.unwrap().lost.len(), 1);
-    // The number of groups is limited. A group is created only by a grant, so publish a job first.
-    put_jobs(&jobs, 1).await;
     for at in 0..limits::QUEUE_GROUP_COUNT_MAX {
-        let request = wire::Work { group: format!("g{at}"), ..work(1, 0) };
-        assert_eq!(jobs.work(request, None).await.unwrap().0.leases.len(), 1);
+        assert!(jobs.add_group(&format!("g{at}"), true).await.unwrap());
     }
+    assert_eq!(jobs.add_group("g", true).await.unwrap_err().field, "group");
     assert_eq!(jobs.work(work(1, 0), None).await.unwrap_err().field, "group");
 }
 

@@ -128,6 +128,7 @@ async fn a_full_topic_recovers_when_the_holding_group_is_deleted() {
     cluster.restart().await;
     let jobs = cluster.leader(JOBS).await;
     assert!(jobs.full_status().queues.is_empty(), "it stays deleted");
+    cluster.leader(RESULTS).await;
     let again = take(&jobs, 1).await;
     assert_eq!(
         (again[0].offset, again[0].attempt),

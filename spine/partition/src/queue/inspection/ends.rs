@@ -17,7 +17,7 @@ use arqon_spine_core::{
 use roaring::RoaringTreemap;
 use tokio::time::timeout;
 
-use crate::{log::records::read_batch_containing, replica::Replica};
+use crate::{error::overloaded, log::records::read_batch_containing, replica::Replica};
 
 /// How long one request searches, and how long a caller that can do without its answer waits.
 const SEARCH_MS_MAX: u32 = 200;
@@ -40,7 +40,12 @@ pub(crate) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> Roarin
 pub(crate) async fn ended_jobs(replica: &Replica) -> Result<Offsets, Error> {
     let answered = match ask(replica, FindResultsRequest { only_answered: true, ..Default::default() }).await {
         Err(cause) if cause.kind == ErrorKind::NotFound => None,
-        found => found?.answered,
+        // The error is about another partition, so it must not redirect or end the caller.
+        Err(cause) => {
+            let name = replica.name();
+            return Err(overloaded(format_args!("cannot find which jobs of {name} have results: {}", cause.message)));
+        }
+        Ok(found) => found.answered,
     };
     let answered = Offsets::from_message(&answered.unwrap_or_default());
     let mut ended = answered.map_err(|cause| error(ErrorKind::Internal, cause))?;
