@@ -156,7 +156,12 @@ impl Port {
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream, progress: Arc<Progress>) -> io::Result<()> {
-        timeout(HEAD_TIMEOUT, stream.readable()).await??;
+        tokio::select! {
+            biased;
+            readable = timeout(HEAD_TIMEOUT, stream.readable()) => readable??,
+            // A browser keeps spare connections, which must not delay the stop.
+            () = self.stopped() => return Ok(()),
+        }
         progress.has_bytes.store(true, Relaxed);
         stream.set_nodelay(true)?;
         let local_ip = stream.local_addr()?.ip().to_canonical();
