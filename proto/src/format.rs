@@ -85,6 +85,7 @@ features! {
     20  JobIdPayloads      "Job ids remember their payload or their parent, and a queue may have more of them."
     20  JobSubmitters      "The jobs of a client that may only publish record their submitter."
     20  StackedPolicies    "Bindings that add to the wider ones, and several policies for one pattern."
+    20  TestEffects        "Side effects for the samples of a load test, and for the steps of an evaluation."
     20  NewGroups          "A new worker group skips the jobs that have ended, also those of deleted groups."
     20  MovedDeadLetters   "Open dead letters are appended again, so that retention can pass the others."
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   records.rs    reads and changes what the cluster records about a version
-//!   load_test.rs  runs a replay without effects, and measures it
+//!   load_test.rs  runs a replay, and measures it
 //!   evidence.rs   what a load test of its size can show about an SLO
 //!   describe.rs   the workers, figures and SLO state of each version
 //!   results.rs    reads results with their broker metadata

@@ -40,5 +40,6 @@ pub use options::PipelineOptions;
 pub(crate) use outcomes::json_text;
 pub(crate) use plan::NOT_REPLAY_SAFE;
 pub use plan::{Action, Edge, Plan, PlanOptions, Queue, Selection, Shape};
+pub(crate) use start::start_evaluation;
 pub use start::{check_declarations, start};
 pub use walk::MEMBERS_UNREAD_HEADER;

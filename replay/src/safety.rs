@@ -7,6 +7,8 @@ use arqon_proto::provenance::REPLAY_UNSAFE_CAPABILITY;
 use arqon_proto::wire::{OperatorRegistration, OperatorStatus, ReplaySpec};
 
 pub(crate) const DECLARATION: &str = "pass replay_safe=True or False to each task, or a default to App";
+/// Ends a refusal by a command that has this option.
+pub(crate) const ALLOW_EFFECTS: &str = ", or repeat the effects with --allow-effects";
 
 pub(crate) fn is_unsafe(worker: &OperatorRegistration) -> bool {
     worker.capabilities.iter().any(|name| name == REPLAY_UNSAFE_CAPABILITY)

@@ -38,7 +38,8 @@ pub enum OperatorCommand {
     /// Measure and record the throughput, latency and errors of an operator version
     #[command(after_help = "Examples:\n  arqon operator load-test genesis@2\n  \
         arqon operator load-test genesis@2 --jobs samples.jsonl --count 5000\n\n\
-        The test is a replay without effects, so a worker of the version must be running and accept replays.\n\
+        The test is a replay, so a worker of the version must be running and accept replays. Without --allow-effects,\n\
+        it must also declare replay_safe.\n\
         Samples go only to that version, and are never written to the queue. The exit code is 1 if no job succeeds.")]
     LoadTest(load_test::LoadTestArgs),
     /// Approve an operator version for staging or production

@@ -6,7 +6,11 @@ use arqon_proto::wire::{AppPhase, AppQueueStatus, AppStatus, ReplayChange};
 use super::evidence::{Candidate, has_earlier_results};
 use super::status::{describe, record, require_known, served_queues, version_in};
 use crate::pipeline::{self, PipelineOptions, PlanOptions, Selection};
-use crate::{Rate, Replay, StartOptions, start, until_done};
+use crate::{Rate, Replay, StartOptions, safety, start, until_done};
+
+/// An app's replay allows no effects: each replayed handover would start live jobs, on queues that are replayed too.
+const UNDECLARED_ALTERNATIVES: &str = ", or leave a queue out with --skip QUEUE, or repeat the effects of one queue with \
+                                       `arqon replay start --allow-effects`";
 
 /// Which jobs of each queue to replay. The first three fields are as in [`StartOptions`].
 #[derive(Clone, Debug, Default)]
@@ -27,7 +31,7 @@ pub struct ReplayOptions {
 /// Replays each queue of the version that has earlier results, and waits for these replays.
 ///
 /// # Errors
-/// The version has no worker, or a replay cannot be started or is cancelled.
+/// The version has no worker, a task has not declared `replay_safe`, or a replay cannot be started or is cancelled.
 pub async fn replay(
     connect: &dyn Connector,
     app: &str,
@@ -48,7 +52,7 @@ pub async fn replay(
     delete_superseded(&mut control, &app, progress).await?;
     let live = version_in(&app, AppPhase::Live).map(|live| live.version.clone());
     let candidate = Candidate::new(&client, &mut control, &app, version).await?;
-    let mut replays = Vec::new();
+    let mut replayed = Vec::new();
     for queue in queues {
         if candidate.is_unsafe(&queue.topic) {
             progress(Progress::Notice(format!("{} is not replay_safe, and is not replayed", queue.topic)));
@@ -58,6 +62,15 @@ pub async fn replay(
             progress(Progress::Notice(format!("{} has no earlier results, and is not replayed", queue.topic)));
             continue;
         }
+        replayed.push(queue);
+    }
+    let versions = [Some(version), live.as_deref().filter(|_| options.baseline)];
+    let versions = versions.into_iter().flatten();
+    let runs = versions.flat_map(|version| replayed.iter().map(move |queue| (queue.operator_type.as_str(), version)));
+    let runs = Vec::from_iter(runs);
+    safety::require_declared(&candidate.operators, &runs, UNDECLARED_ALTERNATIVES)?;
+    let mut replays = Vec::new();
+    for queue in replayed {
         let one = StartOptions {
             source: queue.topic,
             operator: format!("{}@{version}", queue.operator_type),

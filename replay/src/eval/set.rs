@@ -78,12 +78,18 @@ impl Set {
     ///
     /// # Errors
     /// The bus refuses the replay, or the files have changed since they were checked.
-    pub async fn run(&self, connect: &dyn Connector, plan: &Plan, progress: ProgressFn<'_>) -> Result<Replay, Error> {
+    pub async fn run(
+        &self,
+        connect: &dyn Connector,
+        plan: &Plan,
+        allow_effects: bool,
+        progress: ProgressFn<'_>,
+    ) -> Result<Replay, Error> {
         let queue = plan.shape.queues.keys().next().cloned().unwrap_or_default();
         let uploader = Uploader::new(&self.directory, connect.client().await?, queue);
         let reader = Reader::open(&self.directory, self.header.clone())?;
         let cases = stream::try_unfold((reader, uploader), next_case).boxed();
-        let replay = pipeline::start(connect, plan, "", 0, progress).await?;
+        let replay = pipeline::start_evaluation(connect, plan, allow_effects, progress).await?;
         pipeline::drive(connect, &replay, Some(cases), progress).await
     }
 }

@@ -1,4 +1,4 @@
-//! A load test: a replay without effects, of past jobs or of samples, that is measured and then removed.
+//! A load test: a replay of past jobs or of samples that is measured and then removed.
 
 use arqon_admin::{CLOCK_SKEW_MS, Control, Error, Progress, ProgressFn};
 use arqon_proto::{TopicClass, payload_error, wire};
@@ -29,6 +29,8 @@ pub struct LoadTestOptions {
     pub rate: u32,
     /// What to run if the queue has no past jobs.
     pub samples: Option<Samples>,
+    /// Whether the jobs may have external side effects.
+    pub allow_effects: bool,
 }
 
 /// Sample jobs. They are never written to the queue.
@@ -55,11 +57,12 @@ pub enum WorkerSearch {
 ///
 /// # Errors
 /// The control plane is unreachable or rejects a request, the type is stopped, the workers serve several queues, or
-/// they are a Python task that has not declared `replay_safe`.
+/// they are a Python task that has not declared `replay_safe` and effects are not allowed.
 pub async fn find_queue(
     control: &mut Control,
     operator: &VersionName,
     topic: Option<&str>,
+    allow_effects: bool,
 ) -> Result<WorkerSearch, Error> {
     let VersionName { operator_type, version } = operator.clone();
     let request = control.request(wire::ListOperatorsRequest {});
@@ -74,7 +77,9 @@ pub async fn find_queue(
     if !live.any(|one| one.operator_type == operator_type && one.version == version) {
         return Ok(WorkerSearch::Missing(format!("no worker of {operator} is running{}", listed_operators(&known))));
     }
-    safety::require_declared(&known, &[(operator_type.as_str(), version.as_str())], "")?;
+    if !allow_effects {
+        safety::require_declared(&known, &[(operator_type.as_str(), version.as_str())], safety::ALLOW_EFFECTS)?;
+    }
     if let Some(topic) = topic {
         return Ok(WorkerSearch::Found(topic.to_owned()));
     }
@@ -110,18 +115,32 @@ impl LoadTestRun {
     /// Chooses the jobs, and changes nothing.
     ///
     /// # Errors
-    /// The topic is not a readable queue, or has no past jobs and there are no samples.
+    /// The topic is not a readable queue, has no past jobs and there are no samples, or is exclusive and effects are allowed.
     pub async fn plan(client: &Client, options: LoadTestOptions, progress: ProgressFn<'_>) -> Result<Self, Error> {
-        let LoadTestOptions { operator: VersionName { operator_type, version }, topic, job_count, rate, samples } =
-            options;
-        if client.describe_topic(&topic).await?.class != TopicClass::Jobs.name() {
+        let LoadTestOptions { operator, topic, job_count, rate, samples, allow_effects: effects } = options;
+        let VersionName { operator_type, version } = operator;
+        let queue = client.describe_topic(&topic).await?;
+        if queue.class != TopicClass::Jobs.name() {
             return Err(Error::invalid_argument(format!("--topic: {topic} is not a jobs topic")));
+        }
+        if effects && queue.exclusive {
+            return Err(Error::invalid_argument(format!(
+                "--allow-effects: {topic} is exclusive, and a load test never fires hardware; omit the option, and \
+                 test a worker that declares replay_safe and simulates"
+            )));
         }
         let mut past = spans(client, &topic, From::Earliest).await?;
         let has_past_jobs = past.iter().any(|span| span.record_count() > 0);
         let name = format!("load-test-{}", Uuid::now_v7().simple());
-        let mut spec =
-            wire::ReplaySpec { name, source: topic.clone(), operator_type, version, rate, ..Default::default() };
+        let mut spec = wire::ReplaySpec {
+            name,
+            source: topic.clone(),
+            operator_type,
+            version,
+            rate,
+            effects,
+            ..Default::default()
+        };
         match samples {
             Some(Samples { payloads, schema, is_forced }) if is_forced || !has_past_jobs => {
                 (spec.samples, spec.sample_schema, spec.job_count_max) = (payloads, schema, job_count.unwrap_or(0));

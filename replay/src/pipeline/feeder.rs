@@ -77,6 +77,7 @@ impl Feeder {
             operator_type: operator.name.clone(),
             version: operator.version.clone(),
             rate: parent.spec.rate,
+            effects: parent.spec.effects,
             parent: parent.spec.name.clone(),
             driver,
             ..Default::default()

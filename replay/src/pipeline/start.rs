@@ -25,6 +25,28 @@ pub async fn start(
     rate: u32,
     progress: ProgressFn<'_>,
 ) -> Result<Replay, Error> {
+    let spec = wire::ReplaySpec { name: name.to_owned(), rate, ..Default::default() };
+    store(connect, plan, spec, progress).await
+}
+
+/// Starts the replay of an evaluation set. Unlike a replay of history it may have effects, because no other client has
+/// its cases, so none can take over and repeat them.
+pub(crate) async fn start_evaluation(
+    connect: &dyn Connector,
+    plan: &Plan,
+    allow_effects: bool,
+    progress: ProgressFn<'_>,
+) -> Result<Replay, Error> {
+    store(connect, plan, wire::ReplaySpec { effects: allow_effects, ..Default::default() }, progress).await
+}
+
+/// Completes `spec` from the plan.
+async fn store(
+    connect: &dyn Connector,
+    plan: &Plan,
+    spec: wire::ReplaySpec,
+    progress: ProgressFn<'_>,
+) -> Result<Replay, Error> {
     let operator = subject(plan)?;
     let mut missing = plan.missing_workers(connect).await?;
     if !missing.is_empty() {
@@ -32,20 +54,23 @@ pub async fn start(
         missing = plan.missing_workers(connect).await?;
     }
     let spec = wire::ReplaySpec {
-        name: name.to_owned(),
         source: plan.shape.source.clone(),
         operator_type: operator.name,
         version: operator.version,
-        rate,
         pipeline: serde_json::to_string(plan).map_err(Error::failed)?,
-        ..Default::default()
+        ..spec
     };
-    check_declarations(connect, plan).await?;
+    if !spec.effects {
+        check_declarations(connect, plan).await?;
+    }
     let mut control = connect.control().await?;
     let request = control.request(wire::StartReplayRequest { spec: Some(spec), ..Default::default() });
     let replay = Replay::from(control.client().start_replay(request).await?.into_inner());
     for line in plan.lines().into_iter().chain(missing) {
         progress(Progress::Notice(line));
+    }
+    if let Some(warning) = replay.effects_warning() {
+        progress(Progress::Warning(warning));
     }
     Ok(replay)
 }
@@ -56,7 +81,12 @@ pub async fn check_declarations(connect: &dyn Connector, plan: &Plan) -> Result<
     let runs = plan.runs();
     let versions = Vec::from_iter(runs.iter().map(|(_, it)| (it.name.as_str(), it.version.as_str())));
     let operators = list_operators(&mut connect.control().await?).await?;
-    safety::require_declared(&operators, &versions, ", or keep a step's results with --recorded STEP")
+    let effects = if plan.selection.is_none() { safety::ALLOW_EFFECTS } else { "" };
+    safety::require_declared(
+        &operators,
+        &versions,
+        &format!(", or keep a step's results with --recorded STEP{effects}"),
+    )
 }
 
 /// What the replay is listed under: the app, or else the first step with a new version, or else the first that runs.

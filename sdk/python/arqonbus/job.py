@@ -40,7 +40,8 @@ BACKOFF, BACKOFF_MAX = 1.0, 60.0
 ERROR_TEXT_MAX = 1_000
 TRACEBACK_SIZE_MAX = 16 << 10
 """In bytes; a longer traceback loses its middle."""
-NOT_REPLAY_SAFE = "the handler is not replay_safe, and the replay allows no effects"
+REPLAY_STEP_HEADER = "arqonbus-replay-step"
+NOT_REPLAY_SAFE = "the handler is not replay_safe, and the replay allows no effects; start it with --allow-effects"
 """A pipeline replay recognizes this error, and uses the job's recorded result."""
 REPLAY_SAFE_UNDECLARED = (
     "replay_safe is not declared for this handler, so the job was not run; pass replay_safe=True if it has no external "
@@ -230,6 +231,12 @@ class Execution:
     @property
     def has_result(self) -> bool:
         return self._receipt is not None
+
+    @property
+    def captures_calls(self) -> bool:
+        """Whether its handover and side calls are only described. A pipeline replay runs or compares them itself."""
+        replay = self.job.replay
+        return replay is not None and (not Replay(*replay).effects or REPLAY_STEP_HEADER in self.job.event.headers)
 
     def retries_on(self, problem: BaseException) -> bool:
         """Whether the exception fails only this attempt."""

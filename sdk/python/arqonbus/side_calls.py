@@ -36,8 +36,7 @@ class Caller:
 
     def __init__(self, executions: Sequence[Execution]) -> None:
         self._executions = executions
-        replay = executions[0].job.replay
-        self.captures = replay is not None and not replay[2]
+        self.captures = executions[0].captures_calls
         """Whether the calls must not be made."""
 
     def add(self, topic: str, call: NewEvent | bytes, position: Position | None = None) -> None:
@@ -69,7 +68,7 @@ def caller_of(client: object) -> Caller | None:
 
 
 def capture(client: object, topic: str, calls: Sequence[NewEvent | bytes]) -> list[Receipt] | None:
-    """In a replay without effects, records the calls and returns their receipts. `None` if they are to be made."""
+    """Records the calls of a replayed job, and returns their receipts. `None` if they are to be made."""
     caller = caller_of(client)
     if caller is None or not caller.captures:
         return None

@@ -74,6 +74,7 @@ def evaluate(
     baseline: App | None = None,
     labels: Sequence[str] = (),
     recorded: Sequence[str] = (),
+    allow_effects: bool = False,
     rules: File | None = None,
     score: str | None = None,
     score_by: str | None = None,
@@ -112,6 +113,7 @@ def evaluate(
         flags += [f"--{name}={value}" for name, value in values.items() if value is not None]
         flags += [f"--recorded={step}" for step in ([recorded] if isinstance(recorded, str) else recorded)]
         flags += ["--baseline"] * (baseline is not None) + ["--lower-is-better"] * lower_is_better
+        flags += ["--allow-effects"] * allow_effects
         done = subprocess.run(
             [local.program, f"--parent-pid={os.getpid()}", "eval", "run", "--json", *flags, "--", path],
             env=local.environment,

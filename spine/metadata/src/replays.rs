@@ -209,7 +209,7 @@ impl MetadataState {
             return self.start_pipeline_or_child(spec, &source, replay);
         }
         if !spec.samples.is_empty() {
-            self.check_samples(&spec)?;
+            self.check_samples(&spec, &source)?;
         }
         self.create_replay_topics(&mut spec, &source, &request_id)?;
         let number = self.take_replay_number();
@@ -292,15 +292,18 @@ impl MetadataState {
         Ok(())
     }
 
-    fn check_samples(&self, new: &ReplaySpec) -> Result<(), Error> {
+    fn check_samples(&self, new: &ReplaySpec, source: &Topic) -> Result<(), Error> {
         use limits::{SAMPLE_COUNT_MAX, SAMPLE_REPLAY_COUNT_MAX, SAMPLES_SIZE_MAX};
         self.require_feature(Feature::OperatorLifecycle)?;
+        if new.effects {
+            self.require_feature(Feature::TestEffects)?;
+        }
         check_schema(&new.sample_schema)?;
         let count = new.samples.len();
         let size = new.samples.iter().map(|sample| sample.len()).sum::<usize>();
         let running_count = self.replays_of(&new.tenant).filter(|other| !spec(other).samples.is_empty()).count();
-        let message = if new.effects {
-            "sample jobs cannot have effects; replay past jobs instead".to_owned()
+        let message = if new.effects && source.config.exclusive {
+            "the sample jobs of an exclusive queue cannot have effects; replay past jobs instead".to_owned()
         } else if count > SAMPLE_COUNT_MAX || size > SAMPLES_SIZE_MAX {
             format!(
                 "there are {count} samples with {size} bytes, the limits are {SAMPLE_COUNT_MAX} and {SAMPLES_SIZE_MAX}; \

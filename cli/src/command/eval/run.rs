@@ -48,6 +48,10 @@ pub struct RunArgs {
     /// Also run the recorded version, to measure how much its results vary; start it with another --worker
     #[arg(long)]
     baseline: bool,
+    /// Allow external side effects, such as email or payments; steps with recorded results, such as tasks with
+    /// replay_safe=False, still do not run
+    #[arg(long)]
+    allow_effects: bool,
     /// TOML file of comparison rules [default: every difference counts]
     #[arg(long, value_name = "FILE")]
     rules: Option<PathBuf>,
@@ -116,7 +120,7 @@ async fn supervise(args: &RunArgs, set: &Set, options: DiffOptions) -> Result<Di
     let replayed = async {
         let plan = wait_for_workers(args, set, &bus).await?;
         let app = app_of(&plan, &live_operators(&bus).await?);
-        Ok::<_, Failure>((set.run(&bus, &plan, &warn).await?, app))
+        Ok::<_, Failure>((set.run(&bus, &plan, args.allow_effects, &warn).await?, app))
     };
     let bus_exited = async {
         match &mut temporary {

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use arqon_admin::Progress;
 use arqon_operators::ExitSignals;
 use arqon_proto::{check_schema, limits, wire};
 use arqon_replay::lifecycle::{
@@ -50,9 +51,12 @@ pub struct LoadTestArgs {
     /// Run the samples even if the queue has past jobs
     #[arg(long, requires = "jobs")]
     samples_only: bool,
-    /// Record the test of an app's task even if jobs hand over; later steps do not run, so the outcome is unknown
+    /// Record the test of an app's task even if jobs hand over; later steps are not tested, so the outcome is unknown
     #[arg(long)]
     step_only: bool,
+    /// Allow external side effects, such as email or payments; a job that hands over then starts a live job
+    #[arg(long)]
+    allow_effects: bool,
     /// Fail if no worker of the version accepts replays for this long
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     worker_timeout: Duration,
@@ -83,10 +87,18 @@ pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     let topic = wait_for_queue(&args, &mut control).await?;
     // Only the task of a named app needs --step-only to record a test with handovers.
     let allows_handovers = args.step_only || !is_part_of_app(&args.operator, &mut control).await?;
+    if args.allow_effects && !allows_handovers {
+        // Otherwise a handover would prevent the record only after the effects have happened.
+        return Err(Failure::usage(format!(
+            "{} is a task of an app, so --allow-effects needs --step-only; any step that its jobs hand over to runs as a \
+             live job, and is not tested",
+            args.operator
+        )));
+    }
     let operator = args.operator.clone();
     let job_count = args.count;
     let rate = args.rate.unwrap_or(0);
-    let options = LoadTestOptions { operator, topic, job_count, rate, samples };
+    let options = LoadTestOptions { operator, topic, job_count, rate, samples, allow_effects: args.allow_effects };
     let run = LoadTestRun::plan(&client, options, &progress::warn).await?;
 
     let mut signals = ExitSignals::listen().map_err(Failure::failed)?;
@@ -149,7 +161,7 @@ async fn wait_for_queue(args: &LoadTestArgs, control: &mut Control) -> Result<St
     let started = Instant::now();
     let mut is_reported = false;
     loop {
-        match find_queue(control, &args.operator, args.topic.as_deref()).await? {
+        match find_queue(control, &args.operator, args.topic.as_deref(), args.allow_effects).await? {
             WorkerSearch::Found(topic) => return Ok(topic),
             WorkerSearch::Missing(reason) if started.elapsed() >= args.worker_timeout => {
                 return Err(Failure::failed(reason));
@@ -179,7 +191,10 @@ async fn finish(
     let job_count = replay.job_count().unwrap_or_else(offset_count);
     let jobs = output::counted(job_count, kind);
     let source = &replay.spec.source;
-    eprintln!("arqon: running {jobs} of {source} on {}, without effects", args.operator);
+    eprintln!("arqon: running {jobs} of {source} on {}", args.operator);
+    if let Some(warning) = replay.effects_warning() {
+        progress::warn(Progress::Warning(warning));
+    }
     let timed_out = |_| {
         let limit = format_duration(args.timeout);
         Failure::failed(format!("the load test did not finish within {limit}; lower --count, or raise --timeout"))

@@ -25,7 +25,7 @@ from ..connection import logger
 from ..errors import AccessDenied, BusError, OffsetOutOfRange
 from ..event import JobOptions, new_event
 from ..handles import HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
-from ..job import Execution, JobMessage, current, run_blocking
+from ..job import REPLAY_STEP_HEADER, Execution, JobMessage, current, run_blocking
 from ..listing import retry_all
 from ..parents import child
 from ..pipelines import CancelledPipeline, Pipeline
@@ -43,7 +43,6 @@ RETRY_OF_HEADER = "arqonbus-retry-of"
 MEMBERS_HEADER = "arqonbus-members"
 """On the follow-up of a join: the digest of its calls, in their order."""
 STEP_OF_HEADER = "arqonbus-step-of"
-REPLAY_STEP_HEADER = "arqonbus-replay-step"
 SHOWN_INPUT_SIZE_MAX = 64 << 10
 """A reference has the digest of a larger input."""
 CLOCK_SKEW = timedelta(seconds=15)
@@ -258,17 +257,15 @@ class Call(Generic[R_co]):
             step["joined"] = {"count": len(self.members), "digest": self._members_digest()}
         headers: dict[str, str] = {}
         execution = cast(Execution, job._execution)
-        # Reading `job.has_effects` would mark the handler as one that may skip its side calls.
-        has_effects = execution.job.replay is None or execution.job.replay[2]
         if self.task._job_options:
             execution.calls.set_handover(self.task.topic, self._event())
-        if has_effects:
+        if not execution.captures_calls:
             started_ns = time.monotonic_ns()
             with side_calls.unrecorded():
                 headers[HANDOVER_HEADER] = self._as_step_of(job)._start_step(job)
             headers[HANDOVER_TIME_HEADER] = str((time.monotonic_ns() - started_ns) // 1_000)
         reference: dict[str, Any] = {"handover": step}
-        if not has_effects and REPLAY_STEP_HEADER in job.event.headers:
+        if execution.captures_calls and REPLAY_STEP_HEADER in job.event.headers:
             reference["call"] = self._described()
             if self.members is not None:
                 reference["members"] = [member._described() for member in self.members]

@@ -57,7 +57,7 @@ impl MetadataState {
     ) -> Result<(), Error> {
         self.require_feature(Feature::PipelineReplays)?;
         if new.effects {
-            return Err(invalid("effects", "a pipeline replay may repeat steps, so it cannot have effects"));
+            self.require_feature(Feature::TestEffects)?;
         }
         if !new.samples.is_empty() {
             return Err(invalid("samples", "a pipeline replay cannot have samples; use an evaluation set"));
@@ -90,6 +90,8 @@ impl MetadataState {
             ("pipeline", "a step of a pipeline replay cannot have a plan of its own".to_owned())
         } else if source.config.exclusive {
             ("source", format!("{:?} is exclusive, so a pipeline replay must use its recorded results", new.source))
+        } else if new.effects && !spec(parent).effects {
+            ("effects", format!("replay {name} allows no effects, so its steps cannot have any"))
         } else if has_ended(parent) {
             ("parent", format!("replay {name} has ended"))
         } else if !has_driver(parent, new.driver) {

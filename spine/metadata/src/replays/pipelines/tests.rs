@@ -149,11 +149,29 @@ fn deleting_the_source_deletes_its_journals_but_no_topic_of_the_user() {
 }
 
 #[test]
+fn pipelines_and_samples_may_have_effects_from_format_20() {
+    let with_effects = |new: ReplaySpec| ReplaySpec { effects: true, ..new };
+    let samples =
+        |name, source| ReplaySpec { pipeline: String::new(), samples: vec![Bytes::new()], ..parent(name, source) };
+    for new in [parent("p", "a.jobs"), samples("s", "a.jobs")] {
+        let refusal = start(&mut formed(19), with_effects(new)).unwrap_err();
+        assert_eq!(refusal.kind, arqon_spine_core::error::ErrorKind::UpgradeUnfinished);
+    }
+    for effects in [false, true] {
+        let mut state = formed(20);
+        start(&mut state, ReplaySpec { effects, ..parent("p", "a.jobs") }).unwrap();
+        assert!(drive(&mut state, 7, NOW_MS, false));
+        assert_eq!(start(&mut state, with_effects(child("c"))).is_ok(), effects);
+    }
+    let mut state = formed(20);
+    start(&mut state, with_effects(samples("s", "a.jobs"))).unwrap();
+    assert_eq!(start(&mut state, with_effects(samples("r", "rig.jobs"))).unwrap_err().field, "samples");
+}
+
+#[test]
 fn invalid_pipeline_replays_change_nothing() {
     let mut state = driven();
     for (field, new) in [
-        ("effects", ReplaySpec { effects: true, ..parent("x", "a.jobs") }),
-        ("effects", ReplaySpec { effects: true, ..child("x") }),
         ("samples", ReplaySpec { samples: vec![Bytes::new()], ..child("x") }),
         ("source", ReplaySpec { source: "rig.jobs".into(), ..child("x") }),
         ("source", ReplaySpec { source: "table".into(), ..child("x") }),
