@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from arqonbus import App, BusClient, BusError, Invalid, JobMessage
+from arqonbus import App, BusClient, BusError, Call, Invalid, JobMessage
 from arqonbus.testing import LocalBus, evaluate
 
 WAIT = 120
@@ -64,6 +65,107 @@ def test_an_undeclared_task_runs_again_only_if_effects_are_allowed(
         assert sent == ["ada", "ada"]
     finally:
         app.stop()
+
+
+def test_a_load_test_runs_an_undeclared_task_if_effects_are_allowed(
+    local_bus: LocalBus, bus: BusClient, jobs: str, tmp_path: Path
+) -> None:
+    sent: list[str] = []
+    app = mailer(jobs, sent)
+    app.bus = bus
+    [task] = app.tasks.values()
+    (samples := tmp_path / "samples").write_text('{"address": "bob"}')
+    load_test = ["operator", "load-test", f"{task.name}@1"]
+    app.start()
+    try:
+        task.submit("ada").result(WAIT)
+        assert "with --allow-effects" in arqon(local_bus, *load_test).stderr
+        for flags in [], ["--jobs", str(samples), "--samples-only"]:
+            done = arqon(local_bus, *load_test, "--allow-effects", *flags)
+            assert (done.returncode, "repeats the side effects" in done.stderr) == (0, True), done
+    finally:
+        app.stop()
+    assert sent == ["ada", "ada", "bob"]
+
+
+def test_a_load_test_of_an_exclusive_queue_allows_no_effects(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
+    rig = f"rig-{jobs}"
+    local_bus.run("topic", "create", rig, "--exclusive")
+    bus.register_operator(jobs, jobs)
+    done = arqon(local_bus, "operator", "load-test", f"{jobs}@1", "--topic", rig, "--allow-effects")
+    assert (done.returncode, "never fires hardware" in done.stderr) == (2, True), done
+
+
+def shop(name: str, ran: list[str]) -> App:
+    """A pipeline of two undeclared tasks, with a side call to a third, that ends in a task with effects."""
+    app = App(name, version="1")
+
+    @app.task(name=f"{name}-mail", replays="also", replay_safe=False)
+    def mail(item: str) -> str:
+        ran.append("mail")
+        return item
+
+    @app.task(name=f"{name}-audit", replays="also")
+    def audit(item: str) -> None:
+        ran.append("audit")
+
+    @app.task(name=f"{name}-pack", replays="also")
+    def pack(item: str) -> Call[str]:
+        ran.append("pack")
+        return mail.call(item)
+
+    @app.task(name=f"{name}-order", replays="also")
+    def order(item: str) -> Call[str]:
+        ran.append("order")
+        audit.submit(item)
+        return pack.call(item)
+
+    return app
+
+
+def test_an_evaluation_with_effects_runs_each_undeclared_step_once(
+    local_bus: LocalBus, bus: BusClient, jobs: str, tmp_path: Path
+) -> None:
+    name = jobs.removesuffix(".jobs")
+    app = shop(name, [])
+    app.bus = bus
+    app.start()
+    try:
+        app.tasks[f"{name}-order"].submit("tea").result(WAIT)
+        local_bus.run("eval", "save", str(tmp_path / "set"), "--source", f"{name}-order.jobs")
+        done = arqon(local_bus, "operator", "load-test", f"{name}-order@1", "--allow-effects")
+        assert (done.returncode, "needs --step-only" in done.stderr) == (2, True), done
+    finally:
+        app.stop()
+    ran: list[str] = []
+    with pytest.raises(BusError, match="with --allow-effects"):
+        evaluate(tmp_path / "set", shop(name, ran))
+    evaluate(tmp_path / "set", shop(name, ran), allow_effects=True).assert_passed()
+    assert ran == ["order", "pack"]
+
+
+def test_an_app_replay_with_an_undeclared_task_starts_nothing(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
+    name = jobs.removesuffix(".jobs")
+
+    def version(number: str) -> App:
+        app = App(name, version=number)
+        app.task(name=f"{name}-a", replays="also", replay_safe=True)(lambda: 1)
+        app.task(name=f"{name}-b", replays="also")(lambda: 2)
+        app.bus = local_bus.connect()
+        return app
+
+    with ExitStack() as stack:
+        old, new = version("1"), version("2")
+        for app in old, new:
+            stack.enter_context(app.bus)
+            stack.callback(app.stop)
+        old.start()
+        for task in old.tasks.values():
+            task.submit().result(WAIT)
+        new.start()
+        done = arqon(local_bus, "app", "replay", f"{name}@2")
+        assert (done.returncode, "--skip QUEUE" in done.stderr) == (1, True), done
+        assert name not in local_bus.run("replay", "list")
 
 
 def test_the_worker_refuses_a_replay_that_started_before_it(bus: BusClient, jobs: str) -> None:
