@@ -44,7 +44,7 @@ export class NewestRecording {
 
   private async lastStart(partition: number, from: number, end: number): Promise<BusEvent | undefined> {
     let last: BusEvent | undefined;
-    for (let offset = from; offset < end; ) {
+    for (let offset = from; offset < end;) {
       const limits = { bytesMax: FETCH_SIZE, waitMs: 0, linearizable: false, jobs: [], acceptsGaps: false };
       const value = { ...this.source(partition), offset, ...limits };
       const fetched = await this.link.request({ $case: "fetch", value }, "fetched", this.signal);

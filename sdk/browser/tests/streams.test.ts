@@ -76,7 +76,10 @@ simulated("deleted chunks are a gap, and an empty chunk is not an end", async (c
 });
 
 simulated("a reused id is read at its newest recording", async (client) => {
-  for (const [text, count] of [["a", 1], ["b", 100]] as const) {
+  for (const [text, count] of [
+    ["a", 1],
+    ["b", 100],
+  ] as const) {
     const writer = await client.beginStream(topic, "m");
     for (let number = 0; number < count; number++) await writer.write(text);
     await writer.end();
