@@ -113,12 +113,20 @@ fn every_matching_policy_applies_unless_a_binding_overrides() {
         let publish = format!("publish shop --server {server}");
         succeed(&mut command(&publish), card);
         // The first policy quarantines an event without a prompt, and the second blocks this one.
-        assert!(fail(&mut command(&publish), br#"{"bucket":"notes","size":99}"#, 1).contains("\"storage\" blocks"));
+        let error = fail(&mut command(&publish), br#"{"bucket":"notes","size":99}"#, 1);
+        assert!(error.contains("notes may hold 10 bytes"), "{error}");
     }
     let stored = || text("consume shop --from earliest --stop-at-end");
     assert_eq!((stored().matches("[card]").count(), stored().contains("4000")), (2, false));
     assert_eq!(text("consume overseer.quarantine --from earliest --stop-at-end"), "");
     assert!(text("overseer backtest shop").contains("evaluated with prompts, storage"));
+
+    // With this input, the policy finds no prompt and quarantines every event.
+    succeed(&mut cluster.arqon(&["overseer", "add", PROMPTS, "--name", "review", "--input", "payload"]), b"");
+    succeed(&mut command("overseer bind review shop"), b"");
+    fail(&mut command("publish shop"), card, 1);
+    assert!(text("consume overseer.quarantine --from earliest --stop-at-end").contains("bill [card]"));
+    succeed(&mut command("overseer unbind shop --policy review"), b"");
 
     assert!(text("overseer bind storage shop --override").contains("shop is exempt"));
     succeed(&mut command("publish shop"), card);
