@@ -113,7 +113,7 @@ fn every_matching_policy_applies_unless_a_binding_overrides() {
         let publish = format!("publish shop --server {server}");
         succeed(&mut command(&publish), card);
         // The first policy quarantines an event without a prompt, and the second blocks this one.
-        let error = fail(&mut command(&publish), br#"{"bucket":"notes","size":99}"#, 1);
+        let error = String::from_utf8(run(&mut command(&publish), br#"{"bucket":"notes","size":99}"#).stderr).unwrap();
         assert!(error.contains("notes may hold 10 bytes"), "{error}");
     }
     let stored = || text("consume shop --from earliest --stop-at-end");

@@ -47,8 +47,15 @@ pub async fn evaluate_chain<F: Future<Output = BatchVerdict>>(
     let Some(blocked_by) = blocked.values().next().map(|(_, name)| name.clone()) else {
         return (combined, redacted_by);
     };
-    // The remaining events will be resent without the blocked ones.
-    combined.verdicts.retain(|summary| matches!(summary.verdict(), Verdict::Block | Verdict::Quarantine));
+    // The remaining events will be resent. A rejected one is reported once, by the policy whose verdict it gets.
+    combined.verdicts.retain_mut(|summary| {
+        let verdict = summary.verdict();
+        let is_reported = |(event, policy): &&(BlockedRecord, String)| {
+            *policy == summary.policy && verdict == if event.quarantined { Verdict::Quarantine } else { Verdict::Block }
+        };
+        summary.count = blocked.values().filter(is_reported).count() as u32;
+        summary.count > 0
+    });
     combined.blocked = blocked.into_values().map(|(event, _)| event).collect();
     (combined, blocked_by)
 }
