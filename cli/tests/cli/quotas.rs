@@ -234,6 +234,9 @@ async fn connections_and_running_jobs_are_limited_across_nodes() {
     assert!(text(&cluster, "operator stop laser", "").contains("laser is stopped"));
 
     let (sender, mut leased) = mpsc::unbounded_channel::<(&str, Job)>();
+    for group in ["one", "two"] {
+        text(&cluster, &format!("group create a.jobs {group}"), "");
+    }
     for (group, client) in [("one", &direct), ("two", &shielded)] {
         let options = WorkerOptions { group: group.to_owned(), parallelism: 12, ..Default::default() };
         let mut worker = client.worker("a.jobs", options).await.unwrap();
