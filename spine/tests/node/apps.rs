@@ -194,7 +194,9 @@ async fn a_pipeline_finishes_on_its_version_which_can_then_stop() {
     app.gets_nothing(A1, LiveJobs::Draining).await;
     assert!(app.gets_nothing(A3, LiveJobs::NotPromoted).await.contains("`arqon app release search@3`"));
     app.runs(A2, "new").await;
-    app.cluster.create_group("b.jobs", "logger").await;
+    for group in ["g", "logger"] {
+        app.cluster.create_group("b.jobs", group).await;
+    }
     app.takes(wire::Work { group: "logger".into(), operator_id: String::new(), ..work(B1) }, "second").await;
     app.gets_nothing(B2, LiveJobs::All).await;
     app.fails(B1, "second").await;

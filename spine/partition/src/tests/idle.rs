@@ -11,8 +11,8 @@ use super::{
 };
 use crate::PartitionSpec;
 
-/// Retention in seven partitions, job expiry, follow-ups, artifacts, and the two loops of compaction.
-const CHECK_COUNT: usize = 7 + 5;
+/// Retention in seven partitions, job expiry, follow-ups, artifacts, dead letters, and the two loops of compaction.
+const CHECK_COUNT: usize = 7 + 6;
 
 /// Waits until `count` checks sleep without a timer.
 async fn asleep(cluster: &Cluster, count: usize) {
