@@ -332,7 +332,7 @@ def test_an_imported_set_is_judged_by_equality_or_by_a_score(tmp_path):
 
 
 def test_a_column_can_be_one_argument_or_the_whole_result(tmp_path):
-    app = App()
+    app = App(replay_safe=True)
 
     @app.task
     def double(messages: list[dict[str, str]]) -> str:
