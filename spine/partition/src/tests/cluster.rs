@@ -56,6 +56,7 @@ pub struct Shared {
     pub is_unconfirmed: std::sync::atomic::AtomicBool,
     /// Whether disks are nearly full.
     pub is_disk_low: AtomicBool,
+    pub is_job_id_memory_full: AtomicBool,
     /// Whether clocks are wrong.
     pub is_clock_wrong: AtomicBool,
     /// Edges that were deleted from the metadata.
@@ -348,6 +349,10 @@ impl Services for Shared {
         &self.read_ahead
     }
 
+    fn job_id_rejection(&self, _nodes: &[NodeId]) -> Option<String> {
+        self.is_job_id_memory_full.load(Ordering::Relaxed).then(|| "the node is full".to_owned())
+    }
+
     fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
         assert!(!nodes.is_empty(), "a leader knows its voters");
         self.is_disk_low.load(Ordering::Relaxed).then(|| "the disk is nearly full".to_owned())
@@ -385,6 +390,7 @@ impl Cluster {
             disk_headroom: i64::MAX.into(),
             is_unconfirmed: false.into(),
             is_disk_low: AtomicBool::new(false),
+            is_job_id_memory_full: AtomicBool::new(false),
             is_clock_wrong: AtomicBool::new(false),
             closed_edges: Mutex::default(),
             replay_parts: Mutex::default(),

@@ -77,3 +77,21 @@ async fn a_cluster_at_format_19_logs_nothing_new_about_ids() {
     let state = &jobs.replica().machine.lock().state;
     assert_eq!((state.jobs().ids().secret(), state.jobs().ids().given_count()), (None, 0));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_node_refuses_only_the_new_ids_of_callers() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put(&jobs, [job("", "", &[])]).await;
+    let with_id = |id: &str| job("", "", &[(JOB_ID_HEADER, id)]);
+    submit(&jobs, produce_to(JOBS), with_id("old")).await.unwrap();
+    cluster.shared.is_job_id_memory_full.store(true, Relaxed);
+    let records = [with_id("old"), with_id("new"), with_id(&format!("child-{:032x}", 1)), job("", "", &[])];
+    let error = jobs.submit(None, produce_to(JOBS), batch(records)).unwrap().outcome().await.unwrap_err();
+    assert_eq!(
+        Vec::from_iter(error.blocked().iter().map(|job| (job.record, job.code().as_str_name()))),
+        [(1, "ERROR_CODE_TOPIC_FULL")]
+    );
+    cluster.shared.is_job_id_memory_full.store(false, Relaxed);
+    submit(&jobs, produce_to(JOBS), with_id("new")).await.unwrap();
+}
