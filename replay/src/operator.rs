@@ -77,16 +77,10 @@ pub fn waiting_reason(replay: &Replay, known: &[OperatorStatus]) -> Option<Strin
     if let Some(needs) = replay.waits_for() {
         return Some(format!("no worker of {operator} has the labels that its next job needs: {needs}"));
     }
-    let approval = match replay.spec.effects {
-        true => {
-            ". With auth.require_approval, only an approved version may have effects; otherwise declare replay_safe"
-        }
-        false => "",
-    };
     (replay.worker_count == Some(0)).then(|| {
         format!(
             "{operator} is running, but none of its workers accepts replays of {source}; set replays = \"only\" \
-             or \"also\" in its configuration{approval}"
+             or \"also\" in its configuration"
         )
     })
 }

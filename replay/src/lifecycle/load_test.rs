@@ -8,7 +8,7 @@ use tonic::Code;
 use uuid::Uuid;
 
 use super::{
-    Figures, VersionName,
+    Figures, VersionName, list_versions,
     results::{JobResult, Span, keep_newest, spans},
 };
 use crate::{Replay, listed_operators, safety};
@@ -57,7 +57,8 @@ pub enum WorkerSearch {
 ///
 /// # Errors
 /// The control plane is unreachable or rejects a request, the type is stopped, the workers serve several queues, or
-/// they are a Python task that has not declared `replay_safe` and effects are not allowed.
+/// they are a Python task that has not declared `replay_safe` and effects are not allowed. With effects, the version
+/// lacks a required approval.
 pub async fn find_queue(
     control: &mut Control,
     operator: &VersionName,
@@ -77,7 +78,9 @@ pub async fn find_queue(
     if !live.any(|one| one.operator_type == operator_type && one.version == version) {
         return Ok(WorkerSearch::Missing(format!("no worker of {operator} is running{}", listed_operators(&known))));
     }
-    if !allow_effects {
+    if allow_effects {
+        check_approval(control, operator).await?;
+    } else {
         safety::require_declared(&known, &[(operator_type.as_str(), version.as_str())], safety::ALLOW_EFFECTS)?;
     }
     if let Some(topic) = topic {
@@ -94,6 +97,20 @@ pub async fn find_queue(
             Err(Error::invalid_argument(format!("{operator} serves {}; choose one with --topic", queues.join(", "))))
         }
     }
+}
+
+/// Where approvals are required, a replay with effects would wait for one until the test times out.
+async fn check_approval(control: &mut Control, operator: &VersionName) -> Result<(), Error> {
+    let listed = list_versions(control, &operator.operator_type).await?;
+    let is_approved =
+        |it: &wire::OperatorVersion| it.version == operator.version && it.stage() == wire::Stage::Production;
+    if !listed.require_approval || listed.versions.iter().any(is_approved) {
+        return Ok(());
+    }
+    Err(Error::failed(format!(
+        "{operator} is not approved for production, and with auth.require_approval only an approved version may have \
+         effects; declare replay_safe and omit --allow-effects, or test it on a staging cluster"
+    )))
 }
 
 /// A load test. Once it is started, the caller must [remove](Self::remove) it, whatever happens.

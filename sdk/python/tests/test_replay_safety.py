@@ -246,3 +246,20 @@ def test_a_manifest_repeats_effects_only_when_told_to(
             local_bus.run(*command, flag, timeout=WAIT)
             assert len(sent) == count
         worker.stop()
+
+
+def test_a_load_test_with_effects_needs_an_approval_where_live_jobs_do(cluster_data: Path, tmp_path: Path) -> None:
+    config = cluster_data / "node-1.toml"
+    config.write_text(config.read_text().replace("[auth]\n", "[auth]\nrequire_approval = true\n"))
+    (samples := tmp_path / "samples").write_text('{"address": "bob"}')
+    sent: list[str] = []
+    app = mailer("mail.jobs", sent)
+    with LocalBus(cluster_data) as local, local.connect() as bus:
+        app.bus = bus
+        app.start()
+        try:
+            flags = ["--allow-effects", f"--jobs={samples}", "--timeout=20s"]
+            done = arqon(local, "operator", "load-test", "mail@1", *flags)
+        finally:
+            app.stop()
+    assert (done.returncode, "only an approved version may have effects" in done.stderr, sent) == (1, True, []), done
