@@ -399,7 +399,9 @@ function newBatch(entries: Entry[]): Batch {
 /** Fails the events that a policy blocked, and returns the others. */
 function withoutBlocked({ entries }: Batch, { code, message, blocked }: BusError): Entry[] {
   for (const refused of blocked) {
-    entries.at(refused.record)?.failed(new BusError(codeName(refused.code) ?? code, refused.reasons.join("; ") || message));
+    entries
+      .at(refused.record)
+      ?.failed(new BusError(codeName(refused.code) ?? code, refused.reasons.join("; ") || message));
   }
   const indices = new Set(blocked.map(({ record }) => record));
   return entries.filter((_, index) => !indices.has(index));
