@@ -54,7 +54,7 @@ class Circuits:
             plans = self.apply(manifest, dry_run=True)
             if all(plan["revision_before"] is not None and not plan["changes"] for plan in plans):
                 return plans
-        flags = {"dry_run": bool(dry_run), "refire": bool(refire), "confirm": bool(confirm)}
+        flags: dict[str, Any] = {"dry_run": bool(dry_run), "refire": bool(refire), "confirm": bool(confirm)}
         return list(self._admin.run("apply_circuits", file=file, text=text, **flags))
 
     def list(self) -> builtins.list[dict[str, Any]]:
