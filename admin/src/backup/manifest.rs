@@ -28,9 +28,10 @@ use crate::settings::TopicSettings;
 
 pub(super) const MANIFEST_NAME: &str = "manifest.json";
 const FORMAT: &str = "arqonbus-topic-backup";
-/// The version that is written. Unlike earlier ones, it has all settings and promises that artifacts and joins are
-/// restored.
-pub(super) const VERSION: u32 = 5;
+/// The version that is written. It adds [`Partition::ended`].
+const VERSION: u32 = 6;
+/// The first version that has all settings, and promises that artifacts and joins are restored.
+pub(super) const COMPLETE_VERSION_MIN: u32 = 5;
 /// A manifest takes about 400 bytes per segment, so this allows for tens of terabytes.
 const MANIFEST_SIZE_MAX: u64 = 256 << 20;
 
@@ -75,7 +76,7 @@ pub struct Partition {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cancelled: BTreeSet<u64>,
     /// For a queue: the original offsets of the jobs that had ended at the start of the last run, as ascending pairs of a
-    /// first offset and the one after the last. Absent in the backups of 0.6.0 and earlier.
+    /// first offset and the one after the last. Absent up to version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Vec<(u64, u64)>>,
     /// During a restore: the offsets of the jobs that must not run, because they may have fired.
@@ -293,10 +294,10 @@ impl Manifest {
         let Version { format, version } =
             serde_json::from_str(&text).map_err(|error| failed(format!("not a backup manifest: {error}")))?;
         let parsed = match version {
-            VERSION if format == FORMAT => {
+            COMPLETE_VERSION_MIN..=VERSION if format == FORMAT => {
                 serde_json::from_str::<Self>(&text).map_err(|error| format!("invalid for version {version}: {error}"))
             }
-            legacy::VERSION_MIN..VERSION if format == FORMAT => legacy::parse(&text, version),
+            legacy::VERSION_MIN..COMPLETE_VERSION_MIN if format == FORMAT => legacy::parse(&text, version),
             _ => Err(format!("format {format:?} version {version} is not supported by this version of ArqonBus")),
         };
         let checked = parsed.and_then(|manifest| manifest.check().map(|()| manifest));

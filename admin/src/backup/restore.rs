@@ -27,7 +27,7 @@ use self::references::{References, header};
 use self::restored::Restored;
 use self::writer::{PartitionWriter, Piece, pieces};
 use super::artifacts;
-use super::manifest::{Manifest, Partition, VERSION};
+use super::manifest::{COMPLETE_VERSION_MIN, Manifest, Partition};
 use super::segment::{batches, verify};
 use crate::settings::{Schedule, TopicSettings};
 use crate::{Control, Error, Progress, ProgressFn};
@@ -328,7 +328,7 @@ impl Restore {
         if let Some(first) = first {
             let problem = format!("cannot restore {count} of the jobs in full: {first}");
             let effect = "such jobs lose their attached artifacts, or expire if they lack their payload or joined jobs";
-            if self.manifest.version >= VERSION && !self.options.allow_missing {
+            if self.manifest.version >= COMPLETE_VERSION_MIN && !self.options.allow_missing {
                 return Err(Error::failed(format!("{problem}; with --allow-missing, {effect}")));
             }
             progress(Progress::Warning(format!("{problem}; {effect}")));
@@ -607,7 +607,7 @@ mod tests {
     fn legacy_manifests_are_accepted_and_newer_ones_rejected() {
         let config = topic_config(&read(OLD).unwrap(), "a.jobs", None);
         assert_eq!((config.replication, config.results_topic.as_str(), config.attempts_max), (0, "", 4));
-        for (version, part) in [(6, "version 6"), (5, "version 5"), (0, "version 0"), (3, "unknown field")] {
+        for (version, part) in [(7, "version 7"), (6, "version 6"), (5, "version 5"), (0, "version 0"), (3, "unknown field")] {
             let text = OLD.replace("\"version\": 1", &format!("\"version\": {version}"));
             let rejected = read(&text).unwrap_err().to_string();
             assert!(rejected.contains("manifest.json") && rejected.contains(part), "{rejected}");

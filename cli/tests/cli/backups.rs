@@ -286,7 +286,7 @@ fn a_directory_holds_the_backup_of_only_one_topic() {
 }
 
 #[test]
-fn a_backup_of_version_4_is_continued_as_version_5() {
+fn a_backup_of_version_4_is_continued_as_version_6() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let backup = Backup(folder.path().join("backup"));
@@ -297,9 +297,29 @@ fn a_backup_of_version_4_is_continued_as_version_5() {
     backup.edit_manifest(convert_to_version_4);
     publish(&cluster, "a.events", 10..20);
     assert_eq!(backup.run(&cluster, "a.events")["events"], 20);
-    assert_eq!((&backup.manifest()["version"], &backup.manifest()["settings"]), (&json!(5), &settings));
+    assert_eq!((&backup.manifest()["version"], &backup.manifest()["settings"]), (&json!(6), &settings));
     backup.restore(&cluster, "b.events");
     assert_eq!(content(&cluster, "b.events"), content(&cluster, "a.events"));
+    cluster.stop();
+}
+
+#[test]
+fn a_queue_backup_of_version_5_learns_the_ended_jobs_when_it_is_continued() {
+    let (cluster, folder) = queues();
+    let backup = Backup(folder.path().join("backup"));
+    json_of(&cluster, "publish b.jobs", "done");
+    work(&cluster, "b", 1);
+    json_of(&cluster, "publish b.jobs", "open");
+    backup.run(&cluster, "b.jobs");
+    let current = backup.manifest();
+    backup.edit_manifest(|manifest| {
+        manifest["partitions"][0].as_object_mut().unwrap().remove("ended").unwrap();
+        manifest["version"] = 5.into();
+    });
+    assert!(backup.not_restored(&cluster, "c.jobs").contains("--all-jobs"));
+    backup.run(&cluster, "b.jobs");
+    assert_eq!(backup.manifest(), current);
+    assert_eq!(current["partitions"][0]["ended"], json!([[0, 1]]));
     cluster.stop();
 }
 
@@ -383,9 +403,9 @@ fn legacy_backups_are_restored_and_newer_formats_are_rejected() {
         let error = old.not_restored(&cluster, "damaged.events");
         assert!(error.contains(&path.display().to_string()) && error.contains("byte 0 is damaged"), "{error}");
     }
-    backup.edit_manifest(|manifest| manifest["version"] = 6.into());
+    backup.edit_manifest(|manifest| manifest["version"] = 7.into());
     for error in [backup.not_restored(&cluster, "newer.events"), backup.rejected(&cluster, "a.events", 1)] {
-        assert!(error.contains("manifest.json") && error.contains("version 6"), "{error}");
+        assert!(error.contains("manifest.json") && error.contains("version 7"), "{error}");
     }
     cluster.stop();
 }
@@ -506,6 +526,19 @@ fn stored_backups_of_versions_4_and_5_are_restored() {
     }
     let schedules = printed(&cluster, "schedule list", 0);
     assert!(schedules.contains("new.jobs") && schedules.matches("paused").count() == 2, "{schedules}");
+    cluster.stop();
+}
+
+/// It has the jobs of the earlier fixtures, of which the first has ended.
+#[test]
+fn the_stored_backup_of_version_6_is_restored() {
+    let (cluster, _folder) = queues();
+    let backup = Backup(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/topic-backup-v6"));
+    assert_eq!(backup.restore(&cluster, "open.jobs")["paused_schedules"], json!(["nightly"]));
+    printed(&cluster, "work open.jobs --group g --exec cat --limit 2", 0);
+    assert!(printed(&cluster, "job show open.jobs/0/0", 0).contains("expired"));
+    backup.restore_all_jobs(&cluster, "all.jobs");
+    assert_eq!(work(&cluster, "all", 3), "model\nmember\nmerge\n");
     cluster.stop();
 }
 
