@@ -607,7 +607,9 @@ mod tests {
     fn legacy_manifests_are_accepted_and_newer_ones_rejected() {
         let config = topic_config(&read(OLD).unwrap(), "a.jobs", None);
         assert_eq!((config.replication, config.results_topic.as_str(), config.attempts_max), (0, "", 4));
-        for (version, part) in [(7, "version 7"), (6, "version 6"), (5, "version 5"), (0, "version 0"), (3, "unknown field")] {
+        for (version, part) in
+            [(7, "version 7"), (6, "version 6"), (5, "version 5"), (0, "version 0"), (3, "unknown field")]
+        {
             let text = OLD.replace("\"version\": 1", &format!("\"version\": {version}"));
             let rejected = read(&text).unwrap_err().to_string();
             assert!(rejected.contains("manifest.json") && rejected.contains(part), "{rejected}");

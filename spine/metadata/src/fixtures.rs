@@ -807,6 +807,81 @@ fn format_19_matches_its_fixture() {
 }
 
 #[test]
+fn format_20_matches_its_fixture() {
+    let mut state = state();
+    let topic_id = state.topic("acme", "a.jobs").unwrap().id;
+    let mut run = |command: Command| {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    };
+    run(Command::RaiseFormat(wire::RaiseFormatCommand { format: 20 }));
+    let compaction = Some(wire::Compaction { delay_ms: 3_000, tombstone_ms: 2_000, lag_ms: 1_000 });
+    run(topic(wire::TopicConfig { name: "table".into(), compaction, ..Default::default() }, b""));
+    let rig = wire::TopicConfig { name: "rig.jobs".into(), exclusive: true, retention_ms: 1, ..Default::default() };
+    run(topic(rig, b""));
+
+    let settings = Some(r#"{"concurrency":3}"#.to_owned());
+    let task = wire::QueueTask { app: Some("search".into()), settings, cron: Some("@daily".into()) };
+    run(Command::AlterTopic(wire::AlterTopicCommand {
+        tenant: "acme".into(),
+        name: "a.jobs".into(),
+        topic_id,
+        queue: Some(wire::QueueSettingsChange { job_ids: Some(15_000_000), ..Default::default() }),
+        task: Some(task.clone()),
+        ..Default::default()
+    }));
+
+    for (name, pattern, mode) in [
+        ("first", "*", wire::BindingMode::Add),
+        ("second", "*", wire::BindingMode::Add),
+        ("third", "a.*", wire::BindingMode::Add),
+        ("exempt", "b", wire::BindingMode::Override),
+    ] {
+        let policy = wire::PolicyState {
+            tenant: "acme".into(),
+            name: name.into(),
+            module: Bytes::from_static(b"a packed module"),
+            hash: Bytes::from(vec![6; 32]),
+            entrypoint: "acme/limits/deny".into(),
+            ..Default::default()
+        };
+        run(Command::AddPolicy(wire::AddPolicyCommand { policy: Some(policy) }));
+        let binding = wire::PolicyBinding {
+            tenant: "acme".into(),
+            pattern: pattern.into(),
+            policy: name.into(),
+            mode: mode.into(),
+            ..Default::default()
+        };
+        run(Command::BindPolicy(wire::BindPolicyCommand { binding: Some(binding), append: true }));
+    }
+
+    for (edge, request_id) in [("old", "request of 16 b1"), ("renamed", "request of 16 b2")] {
+        let edge = wire::EdgeSpec { name: edge.into(), from: "b".into(), to: "a.jobs".into(), ..Default::default() };
+        run(Command::ApplyCircuit(wire::ApplyCircuitCommand {
+            tenant: "acme".into(),
+            name: "music".into(),
+            edges: vec![edge],
+            time_ms: TIME_MS,
+            request_id: request_id.into(),
+            ..Default::default()
+        }));
+    }
+
+    let bytes = state_fixture("metadata-state-v20.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
+    let topic = |name| state.topic("acme", name).unwrap();
+    assert_eq!((&topic("a.jobs").task, topic("a.jobs").queue.job_ids), (&Some(task), 15_000_000));
+    assert!(topic("table").places_keys && topic("rig.jobs").queue.require_silence);
+    let enforcing = |topic| state.policies_for("acme", topic).unwrap().enforcing;
+    let names = |topic| Vec::from_iter(enforcing(topic).iter().map(|policy| policy.name.clone()));
+    assert_eq!(names("a.jobs"), ["first", "second", "third"]);
+    assert_eq!(names("b"), ["exempt"]);
+    let edge = &state.circuit("acme", "music").unwrap().edges[0];
+    assert_eq!((&*edge.name, edge.edge_id), ("renamed", 1));
+}
+
+#[test]
 fn the_schemas_and_rig_stops_of_format_18_match_their_fixture() {
     let mut state = state();
     let rig = wire::TopicConfig { name: "lamp.jobs".into(), exclusive: true, retention_ms: 1, ..Default::default() };

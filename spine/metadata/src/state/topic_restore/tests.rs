@@ -319,3 +319,22 @@ fn the_topic_restores_of_format_18_match_their_fixture() {
     assert_eq!(bytes, state.encode());
     assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
 }
+
+/// Only a running restore stores promotions and apps.
+#[test]
+fn the_topic_restores_of_format_20_match_their_fixture() {
+    let mut state = cluster();
+    run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: 20 })).unwrap();
+    let promotion = wire::Promotion { topic: "a.jobs".into(), version: "2".into(), ..Default::default() };
+    let version = wire::AppVersion { version: "2".into(), queues: vec![promotion.clone()], ..Default::default() };
+    let mut app = state.app_or_empty("acme", "search");
+    app.versions.push(version);
+    let queue = TopicRestore { promotions: vec![promotion], apps: vec![app], ..backup(&state, &QUEUE) };
+    delete(&mut state, &QUEUE);
+    start(&mut state, 1, &queue).unwrap();
+    let bytes = state_fixture("metadata-state-v20-topic-restores.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
+    let running = state.topic_restores().last().unwrap();
+    assert_eq!((&running.promotions, &running.apps), (&queue.promotions, &queue.apps));
+}
