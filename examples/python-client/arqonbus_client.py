@@ -10,6 +10,7 @@ thread-safe, so use one per thread.
 """
 
 import argparse
+import ipaddress
 import os
 import socket
 import ssl
@@ -121,6 +122,9 @@ class Connection:
         self.socket = socket.create_connection((host, int(port)), RESPONSE_TIMEOUT_SECONDS)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname=host)
+        elif not ipaddress.ip_address(self.socket.getpeername()[0]).is_loopback:
+            self.socket.close()
+            raise ValueError(f"{address} is another machine, and the token would go there unencrypted; set ARQON_CA")
         welcome, _ = self.call(HELLO, {1: 1, 2: token, 3: "python-client"})
         for error in welcome.messages(ERROR):
             raise BrokerError(error)

@@ -167,7 +167,8 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
     if *silent || !now {
         return Ok(());
     }
-    let by = if unconfirmed.is_empty() {
+    // An entry without an instance stands for a doubt that concerns no known gateway.
+    let by = if unconfirmed.iter().all(|gateway| gateway.instance.is_empty()) {
         format!(": {}", doubts(kind, &status).join("; "))
     } else {
         format!(" by {}", names(unconfirmed))
