@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from arqonbus import BusClient, BusError, Invalid, Job, JobFailed, LeaseLost, NoResult, TimedOut, new_event
@@ -299,6 +300,17 @@ def test_a_job_id_is_refused_for_another_payload_wherever_that_is_stored(bus: Bu
     with pytest.raises(BusError, match="/".join(map(str, first.location))) as refusal:
         bus.submit(jobs, b"b" * size, job_id="order-17")
     assert (refusal.value.code, refusal.value.retryable) == ("ALREADY_EXISTS", False)
+
+
+def test_a_job_id_is_refused_for_the_same_bytes_with_another_meaning(bus: BusClient, jobs: str) -> None:
+    zeros = np.zeros((2, 3), "f4")
+    assert bus.submit(jobs, zeros, job_id="frame").location == bus.submit(jobs, zeros, job_id="frame").location
+    for other in zeros.reshape(3, 2), zeros.astype("i4"):
+        with pytest.raises(BusError, match="has another payload"):
+            bus.submit(jobs, other, job_id="frame")
+    bus.submit(jobs, {"order": 17}, job_id="order", schema="charge")
+    with pytest.raises(BusError, match="has another payload"):
+        bus.submit(jobs, {"order": 17}, job_id="order", schema="refund")
 
 
 def test_a_join_id_is_refused_for_other_members(bus: BusClient, jobs: str) -> None:

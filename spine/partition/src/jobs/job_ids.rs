@@ -27,6 +27,9 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// A parent whose partition does not answer in this time counts as open.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The headers that say how to read the bytes of an array.
+const ARRAY_HEADERS: [&str; 3] = ["arqonbus-dtype", "arqonbus-shape", "arqonbus-fields"];
+
 /// The key of a partition's payload digests. Readers see the digests, and without a key they could guess what a policy
 /// has redacted.
 pub(super) struct PayloadKey(hmac::Key);
@@ -53,10 +56,16 @@ impl PayloadKey {
         }
     }
 
-    /// Covers the payload, the content of attached artifacts, and a join's members. Where they are stored does not count.
+    /// Covers the payload with its schema or array type, the content of attached artifacts, and a join's members. Where
+    /// they are stored does not count.
     fn digest(&self, record: &RecordRef<'_>, id: &[u8]) -> u32 {
         let mut mac = hmac::Context::with_key(&self.0);
         mac.update(id);
+        for text in ARRAY_HEADERS.map(|name| record.header(name).unwrap_or_default()).into_iter().chain([record.schema])
+        {
+            mac.update(&(text.len() as u64).to_le_bytes());
+            mac.update(text.as_bytes());
+        }
         let mut artifacts = named_artifacts(record.headers()).unwrap_or_default();
         match record.header(LARGE_PAYLOAD_HEADER).and_then(|name| name.parse::<ArtifactName>().ok()) {
             Some(payload) => {

@@ -38,7 +38,6 @@ impl Chain {
 }
 
 /// Something to propose.
-#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to every batch")]
 pub(crate) enum Submission {
     /// A checked data batch.
     Data {

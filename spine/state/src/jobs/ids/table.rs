@@ -76,6 +76,7 @@ pub(super) struct Table<V: Copy> {
 
 impl<V: Copy> Default for Table<V> {
     fn default() -> Self {
+        #[expect(clippy::disallowed_methods, reason = "the key of a hash table, on which no result depends")]
         let hasher = RandomState::new();
         Self { chunks: VecDeque::new(), removed_count: 0, len: 0, first: 0, heads: Vec::new(), hasher }
     }

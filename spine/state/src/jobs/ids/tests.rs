@@ -78,6 +78,7 @@ fn a_queue_can_raise_the_number_of_recent_ids() {
 
 #[test]
 #[ignore = "a measurement that needs 1 GB; run it with --release and --nocapture"]
+#[expect(clippy::disallowed_methods, reason = "it prints rates, and runs in no simulation")]
 fn ten_million_ids_take_at_most_40_bytes_each() {
     let count = limits::JOB_ID_COUNT_MAX as u64;
     let mut started = Instant::now();
