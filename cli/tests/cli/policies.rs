@@ -126,7 +126,10 @@ fn every_matching_policy_applies_unless_a_binding_overrides() {
     succeed(&mut command("overseer bind review shop"), b"");
     fail(&mut command("publish shop"), card, 1);
     assert!(text("consume overseer.quarantine --from earliest --stop-at-end").contains("bill [card]"));
-    succeed(&mut command("overseer unbind shop --policy review"), b"");
+    succeed(&mut command("overseer bind review shop --override"), b"");
+    assert!(text("overseer unbind shop --policy review").contains("wider patterns apply to shop"));
+    succeed(&mut command("publish shop"), card);
+    assert!(!stored().contains("4000"), "the exemption has ended");
 
     assert!(text("overseer bind storage shop --override").contains("shop is exempt"));
     succeed(&mut command("publish shop"), card);

@@ -305,7 +305,9 @@ impl MetadataState {
             };
             let mut kept = stored.policies().filter(|name| !policy.is_empty() && *name != policy).cloned();
             if let Some(first) = kept.next() {
-                let binding = PolicyBinding { policy: first, later_policies: kept.collect(), ..stored.clone() };
+                // A binding does not record which of its policies made it an override, so removing any ends that.
+                let mode = BindingMode::Add.into();
+                let binding = PolicyBinding { policy: first, later_policies: kept.collect(), mode, ..stored.clone() };
                 bindings.insert(pattern.clone(), binding);
             }
             Ok(())
@@ -495,7 +497,7 @@ mod tests {
         let unbind = wire::UnbindPolicyCommand { tenant, pattern, shadow: false, policy };
         run(&mut state, Command::UnbindPolicy(unbind.clone())).unwrap();
         assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().kind, ErrorKind::NotFound);
-        assert_eq!(enforcing(&state, "x"), "nvm");
+        assert_eq!(enforcing(&state, "x"), "all nvm", "the exemption has ended");
     }
 
     #[test]

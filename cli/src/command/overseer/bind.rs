@@ -71,7 +71,7 @@ pub struct UnbindArgs {
     /// Topic name or pattern, exactly as passed to `bind`
     #[arg(value_name = "TOPICS")]
     pattern: String,
-    /// Detach only this policy [default: all policies of the pattern]
+    /// Detach only this policy, and end the pattern's --override [default: all policies of the pattern]
     #[arg(long, value_name = "NAME")]
     policy: Option<String>,
     /// Remove the binding that was created with --shadow
@@ -93,12 +93,15 @@ pub async fn unbind(args: UnbindArgs) -> Result<(), Failure> {
     let mut control = connect.control().await?;
     let only = policy.clone().unwrap_or_default();
     let request = control.request(wire::UnbindPolicyRequest { pattern: pattern.clone(), shadow, policy: only });
-    control.client().unbind_policy(request).await?;
+    let bindings = control.client().unbind_policy(request).await?.into_inner().bindings;
     if json {
         return output::json(&json!({ "topics": pattern, "shadow": shadow, "unbound": true }));
     }
-    match policy {
-        Some(policy) => output::line(format_args!("unbound {policy} from {pattern}")),
-        None => output::line(format_args!("removed the policy binding for {pattern}")),
+    let Some(policy) = policy else { return output::line(format_args!("removed the policy binding for {pattern}")) };
+    output::line(format_args!("unbound {policy} from {pattern}"))?;
+    let kept = bindings.iter().find(|binding| binding.pattern == pattern && binding.shadow == shadow);
+    if kept.is_some_and(|kept| bindings.iter().any(|other| kept.is_narrower_than(other))) {
+        output::line(format_args!("the policies of wider patterns apply to {pattern}; `bind --override` exempts it"))?;
     }
+    Ok(())
 }
