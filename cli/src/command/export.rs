@@ -56,6 +56,8 @@ fn parse_filter(text: &str) -> Result<Id, String> {
 /// The tenant cannot be read, or the directory has other manifests, in which case nothing is written; or a file cannot
 /// be written.
 pub async fn export(args: ExportArgs) -> Result<(), Failure> {
+    // The payloads and headers of schedules may hold secrets.
+    crate::files::restrict_new_files();
     let directory = &args.directory;
     if directory.exists() && !directory.is_dir() {
         return Err(Failure::failed("expected a directory, found a file").at(directory.display()));
@@ -88,7 +90,7 @@ pub async fn export(args: ExportArgs) -> Result<(), Failure> {
 
     fs::create_dir_all(directory).map_err(|error| file_failed(directory, &error))?;
     for path in &written {
-        let created = fs::create_dir_all(path.parent().unwrap_or(directory)).and_then(|()| OutputFile::create(path));
+        let created = fs::create_dir_all(path.parent().unwrap_or(directory)).and_then(|()| OutputFile::create_private(path));
         created.and_then(|file| file.commit_with(&contents[*path])).map_err(|error| file_failed(path, &error))?;
     }
     stale.iter().try_for_each(|path| fs::remove_file(path).map_err(|error| file_failed(path, &error)))?;

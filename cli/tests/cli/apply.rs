@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -182,6 +182,9 @@ fn an_export_recreates_the_tenant_on_an_empty_cluster() {
     let exported = files(&site.path("out"));
     let text = |path: &str| String::from_utf8(exported[Path::new(path)].clone()).unwrap();
     assert_eq!(exported.len(), 13, "{:?}", exported.keys());
+    for path in ["out", "out/topics/a.jobs.yaml"] {
+        assert_eq!(site.path(path).metadata().unwrap().permissions().mode() & 0o077, 0, "{path}");
+    }
     assert!(text("topics/a.jobs.yaml").contains("retention: 1d 12h\n  retention_bytes: 10GB\n"));
     assert!(text("topics/rig.jobs.yaml").contains("budget:\n    runs: 10\n    joules: 0.5\n"));
     assert!(text("topics/lamp.jobs.yaml").contains("require_silence: false\n    require_idempotence: true\n"));

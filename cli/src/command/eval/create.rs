@@ -102,6 +102,7 @@ pub(super) async fn save(args: SaveArgs) -> Result<(), Failure> {
         ..Selection::default()
     };
     let options = SaveOptions { selection, circuit, from, to, recorded, expected };
+    crate::files::restrict_new_files();
     print(eval::save(&args.connect, &args.directory, options, &warn).await?, &args.directory, args.json)
 }
 
@@ -119,6 +120,7 @@ pub(super) fn import(args: ImportArgs) -> Result<(), Failure> {
     } = args;
     let schema = schema.unwrap_or_default();
     let options = ImportOptions { source, schema, expected_columns, result_column, argument_columns, id_column };
+    crate::files::restrict_new_files();
     print(eval::import(&file, &directory, &options, &warn)?, &directory, json)
 }
 

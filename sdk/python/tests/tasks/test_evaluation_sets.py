@@ -99,6 +99,7 @@ def test_a_set_saved_with_a_read_only_token_passes_after_a_crlf_checkout(save, l
     saved = save(tmp_path / "set")
     assert saved.returncode == 0, saved.stderr
     assert json.loads(saved.stdout) == {"jobs": 4, "labelled": 0, "omitted": 1, "artifacts": 5}
+    assert not [path for path in [tmp_path / "set", *(tmp_path / "set").rglob("*")] if path.stat().st_mode & 0o077]
     (tmp_path / ".gitattributes").write_text("* text eol=crlf\n")
     environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path)}
     for command in ("init -q", "add .", "checkout-index -a --prefix=checkout/"):
