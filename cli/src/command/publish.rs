@@ -133,6 +133,12 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
             () = signals.wait() => return Err(stopped()),
         }
     }
+    if args.job_options.wait {
+        select! {
+            checked = results::check_readable(&client, args.join.then.as_ref().unwrap_or(&args.topic)) => checked?,
+            () = signals.wait() => return Err(stopped()),
+        }
+    }
     if let Some(follow_up) = args.join.follow_up() {
         let (follow_up, count) = select! {
             submitted = join::submit(&client, &args.topic, &mut input, &template, follow_up) => submitted?,

@@ -35,6 +35,17 @@ fn a_token_that_lacks_a_permission_leaves_the_queue_as_it_was() {
     }
     succeed(with("read:*", "topic backup a.jobs --out").arg(folder.path().join("backup")), b"");
 
+    succeed(&mut cluster.arqon(&["topic", "create", "b.jobs"]), b"");
+    for (permissions, args) in [
+        ("publish:a.jobs", "publish a.jobs --wait"),
+        ("publish:a.*", "publish a.jobs --wait"),
+        ("publish:* read:a.*", "publish a.jobs --then b.jobs --wait"),
+    ] {
+        let error = fail(&mut with(permissions, args), b"refund\n", 1);
+        assert!(error.contains("AUTHORIZATION_DENIED") && error.contains("nothing was published"), "{error}");
+    }
+    assert_eq!(succeed(&mut with("read:*", "consume a.jobs --from earliest --stop-at-end"), b""), "invoice\n");
+
     let work = "work a.jobs --group payers --limit 1 --json --exec";
     for (permissions, missing) in [("read:*", "subscribe:a.jobs"), ("subscribe:a.jobs", "publish:a.results")] {
         let error = fail(with(permissions, work).arg("cat"), b"", 1);

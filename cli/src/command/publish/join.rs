@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_sdk::{Client, FollowUp, JobHandle, JobOutcome, NewEvent};
+use arqon_sdk::{Client, Error, FollowUp, JobHandle, JobOutcome, NewEvent};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -18,7 +18,7 @@ use crate::{Failure, output};
 pub(super) struct JoinOptions {
     /// Submit one job to this topic that runs when all the input's jobs have ended; --wait then waits for that job
     #[arg(long, value_name = "TOPIC", conflicts_with = "job_id")]
-    then: Option<String>,
+    pub(super) then: Option<String>,
     /// Payload of the follow-up job
     #[arg(long, value_name = "TEXT", requires = "then")]
     then_payload: Option<String>,
@@ -82,7 +82,10 @@ pub(super) async fn report(args: &PublishArgs, follow_up: &JobHandle, count: usi
     let waiting = super::results::wait_for(follow_up, args.job_options.follows_handovers());
     let waited = timeout(args.job_options.timeout.unwrap_or(Duration::MAX), waiting).await;
     let timed_out = |_| Failure::failed("timed out waiting for the result; the jobs keep running").at(&reference);
-    let (outcome, last_step) = waited.map_err(timed_out)??;
+    let unknown = |error: Error| {
+        Failure::from(error).at(&reference).followed_by("; the jobs were queued, and their outcome is unknown")
+    };
+    let (outcome, last_step) = waited.map_err(timed_out)?.map_err(unknown)?;
     if let Some(last_step) = last_step {
         document["last_step"] = json!(last_step);
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use arqon_proto::wire::ErrorCode;
 use arqon_sdk::{Client, Error, JobHandle, JobOutcome, Receipt};
 use serde_json::{Value, json};
 use tokio::task::{JoinError, JoinHandle};
@@ -16,6 +17,27 @@ use crate::{Failure, output};
 
 /// Describes [`JobOutcome::Gone`], which says nothing about whether the job itself is retained.
 pub(super) const RESULT_GONE: &str = "the job has ended, and its result, if it had one, is no longer retained";
+
+/// How long [`check_readable`] may delay the jobs while the results topic is unavailable.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Refuses a token that may not read the results of `queue`. Otherwise the command would fail after it has queued the
+/// jobs, and a retry would queue them again. Other errors are left to the write and the wait.
+pub(super) async fn check_readable(client: &Client, queue: &str) -> Result<(), Failure> {
+    let read = async {
+        let Ok(queue) = client.describe_topic(queue).await else { return Ok(()) };
+        if !queue.results_topic.is_empty() {
+            client.list_offsets(&queue.results_topic, 0, arqon_sdk::From::Latest).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    match timeout(CHECK_TIMEOUT, read).await {
+        Ok(Err(error)) if error.code() == Some(ErrorCode::AuthorizationDenied) => {
+            Err(Failure::from(error).followed_by("; --wait must read the results, so nothing was published"))
+        }
+        _ => Ok(()),
+    }
+}
 
 /// An outcome and, if handovers are followed, the step that has it.
 type Ended = (JobOutcome, Option<String>);
@@ -101,7 +123,7 @@ impl PendingResults {
             Ok(Some(JobOutcome::Settled)) => ("done", None),
             Ok(Some(JobOutcome::Gone)) => ("gone", Some(RESULT_GONE.to_owned())),
             Ok(None) => ("unfinished", Some("timed out waiting for the result; the job keeps running".to_owned())),
-            Err(error) => ("unknown", Some(error.to_string())),
+            Err(error) => ("unknown", Some(format!("{error}; the job was queued, and its outcome is unknown"))),
         };
         if problem.is_some() {
             self.failed_count += 1;
