@@ -19,7 +19,7 @@ paths:
       parameters:
         - { $ref: "#/components/parameters/wait" }
         - { $ref: "#/components/parameters/pipeline" }
-        - { name: Idempotency-Key, in: header, schema: { type: string }, description: "The job's id, unless the query has one." }
+        - { name: Idempotency-Key, in: header, schema: { type: string }, description: "The job's id. A different id in the query is refused." }
         - { name: id, in: query, schema: { type: string }, description: "Makes the request idempotent: the queue runs one job for each id." }
         - { $ref: "#/components/parameters/key" }
         - { $ref: "#/components/parameters/schema" }

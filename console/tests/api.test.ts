@@ -136,8 +136,8 @@ test("a script submits a job and waits for its result", async () => {
 
 test("a submission honours Idempotency-Key, gzip and traceparent", async () => {
   await cluster.arqon(["topic", "create", "headers.jobs"]);
-  const submit = async (headers: Record<string, string>, body: Uint8Array | string) => {
-    const response = await fetch(`${cluster.up.console_url}/api/v1/queues/headers.jobs/jobs`, {
+  const submit = async (headers: Record<string, string>, body: Uint8Array | string, query = "") => {
+    const response = await fetch(`${cluster.up.console_url}/api/v1/queues/headers.jobs/jobs${query}`, {
       method: "POST",
       headers: { authorization: `Bearer ${cluster.up.token}`, ...headers },
       body: typeof body === "string" ? body : new Uint8Array(body),
@@ -154,6 +154,8 @@ test("a submission honours Idempotency-Key, gzip and traceparent", async () => {
   assert.deepEqual([event.traceparent, event.headers.tracestate], [traceparent, "a=b"]);
   const again = await submit({ "idempotency-key": '"one"' }, payload);
   assert.deepEqual([again.duplicate, again.position], [true, first.position]);
+  assert.equal((await submit({ "idempotency-key": '"one"' }, payload, "?id=one")).duplicate, true);
+  assert.equal((await submit({ "idempotency-key": "one" }, payload, "?id=two")).http, 400);
 
   assert.equal((await submit(gzip, "plain")).http, 400);
   assert.equal((await submit(gzip, gzipSync(payload).subarray(0, -1))).http, 400);

@@ -90,7 +90,8 @@ pub async fn export(args: ExportArgs) -> Result<(), Failure> {
 
     fs::create_dir_all(directory).map_err(|error| file_failed(directory, &error))?;
     for path in &written {
-        let created = fs::create_dir_all(path.parent().unwrap_or(directory)).and_then(|()| OutputFile::create_private(path));
+        let created =
+            fs::create_dir_all(path.parent().unwrap_or(directory)).and_then(|()| OutputFile::create_private(path));
         created.and_then(|file| file.commit_with(&contents[*path])).map_err(|error| file_failed(path, &error))?;
     }
     stale.iter().try_for_each(|path| fs::remove_file(path).map_err(|error| file_failed(path, &error)))?;

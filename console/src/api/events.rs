@@ -104,14 +104,17 @@ fn with_trace_context(call: &Call, event: NewEvent) -> NewEvent {
     }
 }
 
-/// The request's `Idempotency-Key` is the id of a job that has no other.
+/// The request's `Idempotency-Key` is the job's id. The query may repeat it, but not name another.
 fn with_idempotency_key(call: &Call, job: NewEvent) -> Result<NewEvent, Error> {
-    let Some(key) = call.headers.get("idempotency-key").filter(|_| !has_header(&job, JOB_ID_HEADER)) else {
-        return Ok(job);
-    };
+    let Some(key) = call.headers.get("idempotency-key") else { return Ok(job) };
     let key = str::from_utf8(key.as_bytes()).map_err(|error| Error::invalid("Idempotency-Key", error))?;
     // The standard quotes the key, and most clients do not.
-    Ok(job.job_id(key.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(key)))
+    let key = key.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(key);
+    if let Some((_, id)) = job.headers.iter().find(|(name, id)| name == JOB_ID_HEADER && id != key) {
+        let problem = format!("{key:?} differs from the job id {id:?} in the query; send only one of them");
+        return Err(Error::invalid("Idempotency-Key", problem));
+    }
+    Ok(job.job_id(key))
 }
 
 fn with_option(call: &Call, job: NewEvent, option: JobOption) -> Result<NewEvent, Error> {
