@@ -53,11 +53,14 @@ fn a_command_that_exits_with_0_may_print_measured_errors() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     text(&cluster, "topic create demo.jobs", "");
-    let errors = [r#"{"mean": 0.03}"#, "[0.1, NaN]", r#"{"message": "no"}"#, "true"];
-    text(&cluster, "publish demo.jobs", &errors.map(|error| format!("{{\"error\": {error}}}\n")).concat());
-    text(&cluster, "work demo.jobs --group g --limit 4 --exec cat", "");
-    let shown = [0, 1, 2, 3].map(|offset| one(&cluster, &format!("job show demo.jobs/0/{offset}")));
-    assert_eq!(outcomes(&shown), ["succeeded", "succeeded", "failed", "failed"]);
+    let data = [r#"{"mean": 0.03}"#, "[0.1, NaN]", r#"{"by_class": [{"cat" : 0.1, "dog": null}]}"#];
+    let failures =
+        [r#"{"message": "no"}"#, "true", r#"["bad input"]"#, r#"{"cause": [{"type": "x"}]}"#, r#"[{"code": 7}]"#];
+    let lines: String = data.iter().chain(&failures).map(|error| format!("{{\"error\": {error}}}\n")).collect();
+    text(&cluster, "publish demo.jobs", &lines);
+    text(&cluster, "work demo.jobs --group g --limit 8 --exec cat", "");
+    let shown: Vec<_> = (0..8).map(|offset| one(&cluster, &format!("job show demo.jobs/0/{offset}"))).collect();
+    assert_eq!(outcomes(&shown), [vec!["succeeded"; 3], vec!["failed"; 5]].concat());
     cluster.stop();
 }
 

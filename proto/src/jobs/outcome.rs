@@ -131,14 +131,11 @@ pub fn payload_error(payload: &[u8]) -> Option<String> {
     failure_in(payload).map(|member| member.text())
 }
 
-/// Whether a payload's `error` member is data, such as `{"mean": 0.03}`: an object or array without a `message` or `code`.
-/// It still reads as a failure unless the worker states the outcome.
+/// Whether a payload's `error` member is data, such as `{"mean": 0.03}`: an object or array without a string value
+/// or a `code` at any depth. It still reads as a failure unless the worker states the outcome.
 #[must_use]
 pub fn is_error_data(payload: &[u8]) -> bool {
-    failure_in(payload).is_some_and(|member| {
-        let has = |name: &[u8]| member.raw.windows(name.len()).any(|part| part.eq_ignore_ascii_case(name));
-        matches!(member.raw, [b'{' | b'[', ..]) && !has(br#""message""#) && !has(br#""code""#)
-    })
+    failure_in(payload).is_some_and(|member| member.is_data())
 }
 
 /// The payload of a failed result, changed if necessary so that it reads as a failure without a stated outcome.

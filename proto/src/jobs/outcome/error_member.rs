@@ -28,6 +28,17 @@ impl ErrorMember<'_> {
         matches!(self.raw, b"true" | [b'{' | b'[', ..] | [b'"', _, _, ..])
     }
 
+    /// Whether it is an object or array that has no string value and no member named `code`, at any depth.
+    pub(super) fn is_data(&self) -> bool {
+        let mut scanner = Scanner { bytes: self.raw, at: 0 };
+        while let Some(token) = scanner.token() {
+            if token.starts_with(b"\"") && (scanner.peek() != Some(b':') || token.eq_ignore_ascii_case(br#""code""#)) {
+                return false;
+            }
+        }
+        matches!(self.raw, [b'{' | b'[', ..])
+    }
+
     /// Where the value is in the payload.
     pub(super) fn range(&self) -> Range<usize> {
         self.start..self.start + self.raw.len()
