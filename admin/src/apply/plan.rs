@@ -364,14 +364,9 @@ impl Planner<'_> {
 
     /// The edges as the cluster would store them.
     fn completed_edges(&self, circuit: &wire::Circuit) -> Vec<wire::EdgeSpec> {
-        let wanted = &self.files.objects.circuits;
-        let unlisted = self.tenant.objects.circuits.values().filter(|it| !wanted.contains_key(&it.name));
-        let kept = unlisted.filter(|it| self.plan.unlisted.contains(&Id::new(Kind::Circuit, &it.name)));
-        let others = wanted.values().filter(|it| it.name != circuit.name).chain(kept);
-        let others: Vec<_> = others.flat_map(|it| &it.edges).collect();
         let class_of = |topic: &str| self.dry_run.topic(&self.tenant.name, topic).map(|(config, _)| config.class);
         let mut edges = circuit.edges.clone();
-        wire::EdgeSpec::complete_job_options(&circuit.name, &mut edges, &others, class_of);
+        wire::EdgeSpec::complete_job_options(&circuit.name, &mut edges, class_of);
         edges
     }
 

@@ -336,6 +336,37 @@ fn edges_between_queues_drop_duplicates_but_not_each_others_jobs() {
 }
 
 #[test]
+fn an_edge_skips_the_duplicates_of_its_source_and_leaves_the_targets_ids_alone() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    for topic in ["a.jobs", "b.jobs", "kept.jobs", "log"] {
+        succeed(&mut cluster.arqon(&["topic", "create", topic, "--partitions", "1"]), b"");
+    }
+    let manifest = edges(&[
+        "name: b, from: a.jobs, to: b.jobs",
+        "name: kept, from: a.jobs, to: kept.jobs, job_options: keep",
+        "name: log, from: a.jobs, to: log",
+    ]);
+    succeed(&mut cluster.arqon(&["circuit", "apply", "-f", "-"]), &manifest);
+    succeed(&mut cluster.arqon(&["publish", "b.jobs", "--job-id", "1"]), b"direct\n");
+    for (id, delay) in [("1", None), ("1", None), ("2", Some("--delay=1h")), ("2", Some("--delay=1h")), ("3", None)] {
+        succeed(cluster.arqon(&["publish", "a.jobs", "--job-id", id]).args(delay), format!("job {id}\n").as_bytes());
+    }
+
+    let ids = |topic: &str, count: usize| -> Vec<Value> {
+        events(&cluster, topic, count)
+            .iter()
+            .map(|event| event["headers"][arqon_proto::JOB_ID_HEADER].clone())
+            .collect()
+    };
+    assert_eq!(ids("b.jobs", 4), ["1", "c/b/1", "c/b/2", "c/b/3"]);
+    assert_eq!(ids("kept.jobs", 3), ["1", "2", "3"]);
+    let logged: Vec<_> = events(&cluster, "log", 3).iter().map(|event| event["payload"].clone()).collect();
+    assert_eq!(logged, ["job 1", "job 2", "job 3"]);
+    cluster.stop();
+}
+
+#[test]
 fn a_renamed_edge_continues_and_a_backlog_is_dropped_only_if_confirmed() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));

@@ -29,24 +29,17 @@ impl EdgeSpec {
         removed.pop().filter(|_| removed.is_empty() && added.len() == 1)
     }
 
-    /// Makes the edges between two queues keep the job options, unless they say otherwise. `others` are the edges of the
-    /// tenant's other circuits.
-    pub fn complete_job_options(
-        circuit: &str,
-        edges: &mut [Self],
-        others: &[&Self],
-        class_of: impl Fn(&str) -> Option<String>,
-    ) {
+    /// Makes the edges between two queues keep the job options, unless they say otherwise.
+    pub fn complete_job_options(circuit: &str, edges: &mut [Self], class_of: impl Fn(&str) -> Option<String>) {
         let is_queue = |topic: &str| class_of(topic).is_some_and(|class| class == TopicClass::Jobs.name());
-        let targets: Vec<_> = edges.iter().chain(others.iter().copied()).map(|edge| edge.to.clone()).collect();
         for edge in edges.iter_mut().filter(|edge| is_queue(&edge.from) && is_queue(&edge.to)) {
             let job = edge.job.get_or_insert_default();
             if !job.others.is_empty() {
                 continue;
             }
             "keep".clone_into(&mut job.others);
-            // With equal ids, the queue would take the jobs of one edge for duplicates of another's.
-            if job.id.is_empty() && targets.iter().filter(|target| **target == edge.to).count() > 1 {
+            // An id is unique only in its own queue. The target's other jobs may use the same ones.
+            if job.id.is_empty() {
                 let prefix = format!("{circuit}/{}/", edge.name);
                 job.id = format!(
                     "{JOB_ID_HEADER:?} in event.headers ? {prefix:?} + event.headers[{JOB_ID_HEADER:?}] : null"

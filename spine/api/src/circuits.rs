@@ -74,11 +74,8 @@ impl CircuitApi {
         for circuit in &earlier {
             authorize(session, &Need::Topic(Verb::Admin, &circuit.name))?;
         }
-        let is_other = |other: &&CircuitState| other.name != name && earlier.iter().all(|it| it.name != other.name);
-        let stored = published.state.circuits_of(&session.tenant).filter(is_other).map(|other| &current(other).edges);
-        let others: Vec<_> = stored.chain(earlier.iter().map(|circuit| &circuit.edges)).flatten().collect();
         let class_of = |topic: &str| published.state.topic(&session.tenant, topic).map(|it| it.config.class.clone());
-        EdgeSpec::complete_job_options(&name, &mut edges, &others, class_of);
+        EdgeSpec::complete_job_options(&name, &mut edges, class_of);
         for edge in earlier.iter().flat_map(|circuit| &circuit.edges).chain(&edges) {
             check_expressions(edge)?;
             published.state.check_edge_deletions(&session.tenant, edge)?;

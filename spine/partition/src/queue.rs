@@ -59,7 +59,7 @@ pub(super) use self::{
     dispatch::{limits::Limits, replayed_count},
     ending::{expiry::expire_jobs, stranded::end_stranded_jobs},
     handle::QueueHandle,
-    inspection::steps::members_of,
+    inspection::{describe::duplicate_of, steps::members_of},
     replays::{fed::FedJobs, progress as replay_progress},
     rig::{unrecorded_pulse, with_lost_pulse},
 };

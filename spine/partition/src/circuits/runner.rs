@@ -29,6 +29,7 @@ use super::{
 use crate::{
     Replica,
     log::read_ahead::{PendingRead, read_jobs},
+    queue::duplicate_of,
     term::Leading,
 };
 
@@ -271,16 +272,13 @@ impl Runner {
         let mut last_yield = Instant::now();
         let next = batch.header.next_offset().0;
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?;
-        let has_origin = |job: &wire::JobStamp| job.origin.is_some();
         let mut stamps = stamps.iter().flat_map(|stamps| stamps.iter());
         let mut records = RecordCursor::new(batch)?;
         for offset in batch.header.base_offset.0..next {
             let stamp = stamps.next();
             let hops = stamp.map_or(0, |stamp| stamp.source.hops);
-            // A rewritten job is processed only at the offset where it was published.
-            let is_rewritten = stamp.and_then(|stamp| stamp.job).is_some_and(has_origin);
-            if is_rewritten || !self.edges.values().any(|edge| edge.wants().is_some_and(|position| position <= offset))
-            {
+            let is_copy = stamp.and_then(|stamp| stamp.job).is_some_and(|job| self.is_copy(offset, job));
+            if is_copy || !self.edges.values().any(|edge| edge.wants().is_some_and(|position| position <= offset)) {
                 // Edges step over it, so that their cursors reach a mark or a new definition that follows it.
                 let here = self.edges.values_mut().filter(|edge| edge.wants() == Some(offset));
                 here.for_each(|edge| edge.skip_to(offset + 1));
@@ -299,6 +297,13 @@ impl Runner {
         Ok(())
     }
 
+    /// Whether the record repeats an earlier job: it is a rewritten job, or a submission that the queue has dropped.
+    fn is_copy(&self, offset: u64, job: &wire::JobStamp) -> bool {
+        let shared = self.replica.machine.lock();
+        let jobs = shared.state.jobs();
+        job.origin.is_some() || (jobs.is_parked(offset) && duplicate_of(jobs, offset, job).is_some())
+    }
+
     fn send(&mut self, now: Instant) {
         let services = &self.replica.services;
         let tenant = &self.replica.topic.tenant;
@@ -313,15 +318,19 @@ impl Runner {
     }
 
     fn on_response(&mut self, (id, run, batch): BatchId, response: Result<Derived, Error>) {
-        // Releases that wrote edges in language 1 sorted a few results into good and failed differently. The outputs that
-        // they have stored are kept, and the edge continues after them.
-        let may_differ = || {
+        // Earlier releases forwarded a queue's duplicates, and those of language 1 sorted a few results into good and failed
+        // differently. The outputs that they have stored are kept, and the edge continues after them.
+        let may_differ = |offset: u64| {
             let shared = self.replica.machine.lock();
             let at_cursor = shared.state.edges().get(id).and_then(|edge| edge.boundaries()[0].definition.as_ref());
-            self.replica.class == TopicClass::Results && at_cursor.is_some_and(|definition| definition.language < 2)
+            match self.replica.class {
+                TopicClass::Jobs => shared.state.jobs().is_parked(offset),
+                TopicClass::Results => at_cursor.is_some_and(|definition| definition.language < 2),
+                _ => false,
+            }
         };
         let response = match response {
-            Ok(Derived::Rejected(OutOfSequence::Differs(next))) if may_differ() => {
+            Ok(Derived::Rejected(OutOfSequence::Differs(next))) if may_differ(next.saturating_sub(1)) => {
                 Ok(Derived::Rejected(OutOfSequence::Known(next)))
             }
             response => response,
