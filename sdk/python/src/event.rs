@@ -311,6 +311,11 @@ impl Event {
         headers
     }
 
+    #[getter(_calls)]
+    fn calls(&self) -> Option<&str> {
+        self.event.headers.get(CALLS_HEADER).map(String::as_str)
+    }
+
     #[getter]
     fn traceparent(&self) -> &str {
         &self.event.traceparent

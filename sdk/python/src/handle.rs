@@ -104,6 +104,11 @@ impl JobHandle {
         Ok(Pending::new(async move { Ok(final_outcome(&job).await?.0) }))
     }
 
+    fn step_result(&self) -> PyResult<Pending> {
+        let job = self.0.get()?.clone();
+        Ok(Pending::new(async move { job.step_result().await.map(Ended::from) }))
+    }
+
     fn sweep_result(&self) -> PyResult<Pending> {
         let job = self.0.get()?.clone();
         Ok(Pending::new(async move { final_outcome(&job).await }))
