@@ -277,8 +277,8 @@ impl Runner {
         for offset in batch.header.base_offset.0..next {
             let stamp = stamps.next();
             let hops = stamp.map_or(0, |stamp| stamp.source.hops);
-            let is_copy = stamp.and_then(|stamp| stamp.job).is_some_and(|job| self.is_copy(offset, job));
-            if is_copy || !self.edges.values().any(|edge| edge.wants().is_some_and(|position| position <= offset)) {
+            let is_wanted = self.edges.values().any(|edge| edge.wants().is_some_and(|position| position <= offset));
+            if !is_wanted || self.is_skipped(offset, stamp.and_then(|stamp| stamp.job)) {
                 // Edges step over it, so that their cursors reach a mark or a new definition that follows it.
                 let here = self.edges.values_mut().filter(|edge| edge.wants() == Some(offset));
                 here.for_each(|edge| edge.skip_to(offset + 1));
@@ -297,11 +297,19 @@ impl Runner {
         Ok(())
     }
 
-    /// Whether the record repeats an earlier job: it is a rewritten job, or a submission that the queue has dropped.
-    fn is_copy(&self, offset: u64, job: &wire::JobStamp) -> bool {
+    /// Whether edges skip a record of a queue: a rewritten job, a submission that was dropped, or a cancelled job.
+    fn is_skipped(&self, offset: u64, job: Option<&wire::JobStamp>) -> bool {
+        if job.is_some_and(|job| job.origin.is_some()) {
+            return true;
+        }
+        if self.replica.class != TopicClass::Jobs {
+            return false;
+        }
         let shared = self.replica.machine.lock();
         let jobs = shared.state.jobs();
-        job.origin.is_some() || (jobs.is_parked(offset) && duplicate_of(jobs, offset, job).is_some())
+        let is_duplicate = jobs.is_parked(offset) && job.is_some_and(|job| duplicate_of(jobs, offset, job).is_some());
+        // A restore cancels the runs that have a retry, and an edge into a queue takes only the first run.
+        is_duplicate || (jobs.is_cancelled(offset) && jobs.retry_of(offset).is_none())
     }
 
     fn send(&mut self, now: Instant) {
@@ -318,13 +326,14 @@ impl Runner {
     }
 
     fn on_response(&mut self, (id, run, batch): BatchId, response: Result<Derived, Error>) {
-        // Earlier releases forwarded a queue's duplicates, and those of language 1 sorted a few results into good and failed
-        // differently. The outputs that they have stored are kept, and the edge continues after them.
+        // A job may be cancelled after it was forwarded. Earlier releases also forwarded a queue's duplicates, and those of
+        // language 1 sorted a few results into good and failed differently. The stored outputs are kept, and the edge
+        // continues after them.
         let may_differ = |offset: u64| {
             let shared = self.replica.machine.lock();
             let at_cursor = shared.state.edges().get(id).and_then(|edge| edge.boundaries()[0].definition.as_ref());
             match self.replica.class {
-                TopicClass::Jobs => shared.state.jobs().is_parked(offset),
+                TopicClass::Jobs => shared.state.jobs().is_parked(offset) || shared.state.jobs().is_cancelled(offset),
                 TopicClass::Results => at_cursor.is_some_and(|definition| definition.language < 2),
                 _ => false,
             }

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::{
     cluster::*,
     failover::{move_leader, send},
+    jobs::{cancel, job, put},
 };
 use crate::{EdgeSettings, Edges, Partition, PartitionSpec};
 
@@ -148,4 +149,30 @@ async fn a_deleted_edge_stops_writing_and_releases_its_hold() {
     timeout(Duration::from_secs(20), changes.wait_for(|_| is_gone())).await.expect("in time").unwrap();
     assert_eq!(derived(&cluster, 2).await, events(0..2));
     assert!(source.status().holders.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_skips_cancelled_jobs_and_continues_after_one_that_it_has_forwarded() {
+    let cluster = Cluster::start(1).await;
+    let source = cluster.leader(JOBS).await;
+    let run = |resumes, is_paused| {
+        let mut edge =
+            EdgeSettings { resumes, losses: resumes, is_paused, resume_from: wire::EdgeStart::Earliest, ..edge() };
+        edge.definition.target = target(EVENTS);
+        let edges = Arc::new(Edges { next_id: EDGE + 1, edges: vec![edge] });
+        source.configure(&PartitionSpec { edges, ..facts(topic(JOBS)) });
+    };
+    put(&source, ["first", "cancelled early", "cancelled late"].map(|payload| job(payload, "", &[]))).await;
+    cancel(&source, 1).await.unwrap();
+    run(0, false);
+    cursor(&source, 3).await;
+    cancel(&source, 2).await.unwrap();
+
+    // The rewound edge reads the jobs again, as a new leader would, and its first batch has the new job.
+    run(0, true);
+    put(&source, [job("last", "", &[])]).await;
+    run(1, false);
+    cursor(&source, 4).await;
+    let outputs = payloads(&drain(&cluster.leader(EVENTS).await).await);
+    assert_eq!(Vec::from_iter(outputs.into_iter().map(|(_, payload)| payload)), ["first", "cancelled late", "last"]);
 }

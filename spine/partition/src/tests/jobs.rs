@@ -65,7 +65,7 @@ async fn describe(jobs: &Partition, offset: u64) -> wire::JobDescription {
     jobs.describe_job(&wire::DescribeJob { offset, ..Default::default() }).await.unwrap()
 }
 
-async fn cancel(jobs: &Partition, offset: u64) -> Result<wire::JobDescription, Error> {
+pub async fn cancel(jobs: &Partition, offset: u64) -> Result<wire::JobDescription, Error> {
     let request = wire::CancelJob { offset, reason: "changed my mind".into(), ..Default::default() };
     timeout(TIMEOUT, jobs.cancel_job(&request)).await.unwrap()
 }
