@@ -9,6 +9,7 @@ import sys
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import nullcontext
 from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, Unpack, overload
@@ -35,6 +36,7 @@ from .pulse import AsyncPulse, FireOptions
 from .queues import AsyncQueueMixin
 from .rigs import Budget, StopStatus, budget_of, stop_status_of
 from .schedules import AsyncScheduleMixin
+from .sends import Sends
 from .silence import SilenceHook, serve_hook
 from .streams import AsyncStreamWriter, StreamItem, StreamOptions, item_of
 from .sweep import AsyncSweep
@@ -46,12 +48,15 @@ from .worker import JobBase, labels_of
 class AsyncDelivery:
     """The pending receipt of a sent event. Get it with `await delivery.wait()`."""
 
-    def __init__(self, core: _core.Delivery | Receipt) -> None:
-        self._core = core
+    def __init__(self, core: _core.Delivery | Receipt, sends: Sends | None = None) -> None:
+        self._core, self._sends = core, sends
 
     async def wait(self) -> _core.Receipt:
         """See `Delivery.wait`."""
-        return self._core if isinstance(self._core, Receipt) else await outcome(self._core.receipt())
+        if isinstance(self._core, Receipt):
+            return self._core
+        with self._sends.reporting(self._core) if self._sends else nullcontext():
+            return await outcome(self._core.receipt())
 
 
 class AsyncSource(ABC, Generic[Item]):
@@ -380,12 +385,19 @@ class AsyncBusClient(
         event = new_event(payload, **options)
         if captured := side_calls.capture(self, topic, [event]):
             return AsyncDelivery(captured[0])
+        if sends := side_calls.sends_of(self):
+            await sends.limit(outcome)
         delivery = await outcome((await self._producer(topic)).send(child(self, topic, event)))
+        if sends:
+            sends.add(delivery, topic)
         side_calls.record(self, topic, [event])
-        return AsyncDelivery(delivery)
+        return AsyncDelivery(delivery, sends)
 
     async def flush(self) -> None:
         """See `BusClient.flush`."""
+        if sends := side_calls.sends_of(self):
+            await sends.confirm(outcome)
+            return
         for producer in list(self._connection.producers.values()):
             await outcome(producer.flush())
 

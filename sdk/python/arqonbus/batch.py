@@ -191,10 +191,16 @@ class WorkerLoop:
                 returned = await _within(subscription.job_timeout, subscription.handler(bus, given))
             for sweep in executions[0].sweeps:
                 await sweep._finish()
+            if executions[0].sends is not None:
+                await executions[0].sends.confirm(self._run.wait)
             return results_of(returned, len(executions)) if subscription.batch_size else [returned]
         except asyncio.CancelledError as problem:
             return problem if self._is_blocking else Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything
+            if executions[0].sends is not None:
+                # Otherwise the client would report their failures to another caller.
+                with suppress(BusError, asyncio.CancelledError):
+                    await executions[0].sends.confirm(self._run.wait)
             return problem
         finally:
             current.reset(here)

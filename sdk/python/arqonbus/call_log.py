@@ -37,6 +37,8 @@ class CallLog:
         """By topic: the sum of the digests of its calls, so that their order does not matter."""
         self._handover: list[dict[str, Any]] = []
         self.is_partial = False
+        self.is_unsafe = False
+        """Whether the handler has declared `replay_safe=False`."""
         self.problem = ""
 
     def add(self, topic: str, call: NewEvent, position: Position | None, keeps_payload: bool) -> None:
@@ -66,10 +68,12 @@ class CallLog:
         header: dict[str, Any] = {"calls": [dict(entry) for entry, _ in entries] + self._handover}
         header |= {"is_partial": True} if self.is_partial else {}
         header |= {"tests_effects": True} if tests_effects else {}
+        declaration = {"is_unsafe": True} if self.is_unsafe else {}
+        header |= declaration
         header |= {"problem": self.problem} if self.problem else {}
         space = HEADER_SIZE_MAX - len(_text(header))
         if space < 0:
-            return _text({"problem": "the options of the job's calls are too large to record"})
+            return _text({"problem": "the options of the job's calls are too large to record", **declaration})
         for entry, (_, payload) in zip(header["calls"], entries):
             if payload is not None and len(_text(field := _payload_field(payload))) <= space:
                 space -= len(_text(field))

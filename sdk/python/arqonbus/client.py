@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
 from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
@@ -29,6 +30,7 @@ from .progress import Progress
 from .queues import QueueMixin
 from .rigs import Budget, StopStatus, budget_of, stop_status_of
 from .schedules import ScheduleMixin
+from .sends import Sends, blocking_for
 from .silence import SilenceHook, serve_hook
 from .streams import StreamOptions, StreamReader, StreamWriter
 from .sweep import Sweep
@@ -59,12 +61,15 @@ def compaction_of(compact: bool, *times: Seconds | None) -> list[float | None] |
 class Delivery:
     """The pending receipt of an event sent with `BusClient.send`."""
 
-    def __init__(self, core: _core.Delivery | Receipt) -> None:
-        self._core = core
+    def __init__(self, core: _core.Delivery | Receipt, sends: Sends | None = None) -> None:
+        self._core, self._sends = core, sends
 
     def wait(self, timeout: float | None = None) -> _core.Receipt:
         """Waits until the event is written and returns its receipt. Raises if the write failed."""
-        return self._core if isinstance(self._core, Receipt) else self._core.receipt().wait(timeout)
+        if isinstance(self._core, Receipt):
+            return self._core
+        with self._sends.reporting(self._core) if self._sends else nullcontext():
+            return self._core.receipt().wait(timeout)
 
 
 class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixin, HistoryMixin):
@@ -235,17 +240,29 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
         If the event fails and `Delivery.wait` has not raised that, the next `flush` or `close` does. At exit, the
         process waits up to 5 s for unacknowledged events, and exits with 1 if one is not written.
+
+        In a handler, the job's result waits for the event, and the job fails if the event does.
         """
         guard_exit()
         event = new_event(payload, **options)
         if captured := side_calls.capture(self, topic, [event]):
             return Delivery(captured[0])
+        if sends := side_calls.sends_of(self):
+            run_blocking(sends.limit(blocking))
         delivery = self._producer(topic).send(child(self, topic, event)).wait()
+        if sends:
+            sends.add(delivery, topic)
         side_calls.record(self, topic, [event])
-        return Delivery(delivery)
+        return Delivery(delivery, sends)
 
     def flush(self, timeout: float | None = None) -> None:
-        """Waits until every sent event is written. Raises once for failures that no `Delivery.wait` has raised."""
+        """Waits until every sent event is written. Raises once for failures that no `Delivery.wait` has raised.
+
+        In a handler, this covers only the events of its own job.
+        """
+        if sends := side_calls.sends_of(self):
+            run_blocking(sends.confirm(blocking_for(timeout)))
+            return
         for producer in list(self._connection.producers.values()):
             producer.flush().wait(timeout)
 
@@ -426,7 +443,8 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         handler returns, unless an exception causes that.
 
         It also recomputes the stored results of other operator versions than that of its first new result, or than
-        `operator_version`. With `operator_version="*"`, it reuses those of any version.
+        `operator_version`. With `operator_version="*"`, it reuses those of any version. Only an explicit version runs
+        a handler with `replay_safe=False` again.
 
         On an exclusive queue, a point that may have fired keeps its outcome for as long as its job is retained, unless
         `refire` is set. `Sweep.may_have_fired` counts such points.

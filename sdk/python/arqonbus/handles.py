@@ -15,6 +15,8 @@ from .reports import JobProgress
 
 HANDOVER_SCHEMA = "arqonbus.handover.v1"
 """The schema of a result that refers to another job."""
+HANDOVER_HEADER = "arqonbus-handover"
+"""On such a result: `TOPIC/PARTITION/OFFSET/JOB_ID` of that job."""
 
 
 class JobReport(NamedTuple):

@@ -22,6 +22,7 @@ from .event import EventOptions, JobOptions, Payload, Seconds, new_event, result
 from .offline import OfflineJob
 from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
 from .reports import JobProgress, Reporting
+from .sends import Sends
 from .worker import Replay
 
 if TYPE_CHECKING:
@@ -169,6 +170,8 @@ class Execution:
 
     subprocesses: Subprocesses | None = None
     claim: Claim | None = None
+    sends: Sends | None = None
+    """Set once the handler has used `send`. The jobs of a batch share it."""
     has_returned = False
     """Set on the first job of a call once the handler has ended. Tasks that it created may still have its context."""
     tests_effects = False
@@ -190,6 +193,8 @@ class Execution:
             self.rejection = str(problem)
         if job.replay and not Replay(*job.replay).effects and not subscription.options.get("replay_safe"):
             self.rejection = NOT_REPLAY_SAFE if "replay_safe" in subscription.options else REPLAY_SAFE_UNDECLARED
+        if subscription.options.get("replay_safe") is False:
+            self.calls.is_unsafe = True
         self.given_id = given_id = given_id_of(job.event, self.payload)
         self._receipt: _core.Receipt | None = None
         self._has_published = False
@@ -257,6 +262,8 @@ class Execution:
         """Publishes the result. If an earlier result's outcome is still unknown, resends that one instead."""
         if reason := self.interruption:
             raise JobOver(f"the job {self} has ended: {reason}", "JOB_OVER")
+        if self.sends is not None:
+            await self.sends.confirm(self._wait)
         self._has_published = True
         self._record_calls()
         try:
@@ -272,6 +279,7 @@ class Execution:
     async def end(self, returned: object) -> None:
         """Settles the job with what its handler returned or raised."""
         self._job_result.handler_ended()
+        self.sends = None
         pause = returned.retry_in if isinstance(returned, (DeviceUnavailable, PulseRefused)) else None
         if isinstance(returned, PulseRefused) and returned.code == "EFFECT_UNKNOWN":
             logger.info("%s is skipped: %s", self, returned)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -13,12 +15,14 @@ from .call_log import Position
 from .errors import Invalid
 from .job import Execution
 from .parents import executions_of
+from .sends import Sends
 from .threads import starters
 
 CAPTURED_OFFSET = -1
 """In the receipt of a captured call, which is stored nowhere."""
 
 _is_recorded: ContextVar[bool] = ContextVar("arqonbus_records_calls", default=True)
+_sends_lock = threading.Lock()
 
 
 @contextmanager
@@ -65,6 +69,21 @@ def caller_of(client: object) -> Caller | None:
     if not executions or not _is_recorded.get() or executions[0].has_returned or executions[0].has_result:
         return None
     return Caller(executions)
+
+
+def sends_of(client: object) -> Sends | None:
+    """The sends of the caller's job or batch. `None` outside a handler, and once no job is left that could fail."""
+    executions = executions_of(client) or starters()
+    if not executions or executions[0].has_returned or executions[0].run.process != os.getpid():
+        return None
+    if all(execution.has_result for execution in executions):
+        return None
+    with _sends_lock:
+        if (sends := executions[0].sends) is None:
+            sends = Sends()
+            for execution in executions:
+                execution.sends = sends
+    return sends
 
 
 def capture(client: object, topic: str, calls: Sequence[NewEvent | bytes]) -> list[Receipt] | None:

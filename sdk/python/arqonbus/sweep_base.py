@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from . import _core, tables, values
+from . import _core, reruns, tables, values
 from .connection import CLOSE_SECONDS, Connection, exit_hooks, logger
 from .errors import AccessDenied, BusError, Invalid, JobFailed, NoResult, UnknownOutcome
 from .event import JobOptions, new_event
@@ -153,6 +153,10 @@ class SweepBase(ABC):
         self._operator_version = self._expected_version = None if operator_version == ANY_VERSION else operator_version
         self._awaits_version = name is not None and operator_version is None and not queue.exclusive
         """Whether the first new result is yet to show which operator version runs the jobs."""
+        self._may_repeat_effects = operator_version is not None
+        """Whether the caller has named the version, so that steps with `replay_safe=False` may run again."""
+        self._unsafe_by_topic: Mapping[str, bool] = {}
+        """For the queues of the tasks that the caller knows: whether they declare `replay_safe=False`."""
         self._reused: deque[ReusedResult] = deque()
         """They wait for that version, since those of another are recomputed."""
         self._is_exclusive, self._refire = queue.exclusive, refire
@@ -309,7 +313,7 @@ class SweepBase(ABC):
                 self._reused.append(ReusedResult(job, result, version, earlier_run))
                 return
             if self._awaits_version:
-                self._set_version(version)
+                self._set_version(result, version)
             is_outdated = self._operator_version not in (None, version)
         except (JobFailed, NoResult) as problem:
             error, is_outdated = problem, problem.code != "SETTLED"
@@ -317,6 +321,16 @@ class SweepBase(ABC):
             if job.job_id and earlier_run and is_outdated and not self._is_cancelled and not job.is_resumed:
                 is_later_step = self._is_from_later_step(ended, earlier_run)
                 is_rerun = error is None or (is_later_step and self._operator_version not in (None, version))
+                try:
+                    if is_rerun and await self._would_repeat_effects(ended, earlier_run):
+                        if error is None:
+                            return
+                        is_rerun = False
+                    if error is not None:
+                        await self._check_not_restored(ended)
+                except BusError as refusal:
+                    error = refusal
+                    return
                 if is_later_step and not is_rerun and job.is_resumed is None:
                     job.has_outcome = False
                     self._waiting[job.number] = job
@@ -332,8 +346,34 @@ class SweepBase(ABC):
             if job.number not in self._waiting:
                 self._end(job, ended if isinstance(ended, _core.Event) else None, error, version)
 
-    def _set_version(self, version: str | None) -> None:
-        self._awaits_version, self._operator_version = False, version or None
+    async def _would_repeat_effects(self, ended: _core.Event | str, run: tuple[int, int]) -> bool:
+        """Whether recomputing a run would repeat a step with `replay_safe=False`. Raises `Invalid` if that is unknown."""
+        if self._may_repeat_effects:
+            return False
+        own = None if isinstance(ended, str) or self._is_from_later_step(ended, run) else ended
+        try:
+            return await reruns.has_unsafe_step(self._all, self._client, (self.topic, *run), own, self._unsafe_by_topic)
+        except BusError as problem:
+            raise Invalid(
+                f"{self.topic}/{run[0]}/{run[1]} has a result of another version, and running it again may repeat side "
+                f'effects ({problem}); pass operator_version="{self._operator_version}" to run it again, or "*" to keep it',
+                "INVALID",
+                field="operator_version",
+            ) from problem
+
+    async def _check_not_restored(self, ended: _core.Event | str) -> None:
+        """Raises `NoResult` for a job that a restore has not run. On an exclusive queue, `refire` runs it."""
+        if not (self._is_exclusive and self._refire) and await reruns.is_restored(self._all, self._client, ended):
+            raise NoResult(
+                "the job was restored from a backup without its result, and may have succeeded; to run it again, "
+                "submit it under another name",
+                "GONE",
+            )
+
+    def _set_version(self, result: _core.Event, version: str | None) -> None:
+        """Takes the version of this result as the one wanted, unless its handler must not run twice."""
+        self._awaits_version = False
+        self._operator_version = None if reruns.is_unsafe(result) else version or None
         self._outdated_ids = None
         self._listed_outdated.clear()
 
@@ -341,7 +381,8 @@ class SweepBase(ABC):
         """Ends or retries the jobs of reused results, once the version is known. Returns whether there were any."""
         if self._awaits_version and self._reused and not self._waiting and self._parameters is None:
             # No job has succeeded in this sweep.
-            self._set_version(max(self._reused, key=lambda reused: reused.result.time_ms).version)
+            newest = max(self._reused, key=lambda reused: reused.result.time_ms)
+            self._set_version(newest.result, newest.version)
         count = len(self._reused)
         while self._reused and not self._awaits_version and len(self._waiting) < self._in_flight_max:
             await self._on_end(*self._reused.popleft())
@@ -614,6 +655,10 @@ class SweepBase(ABC):
         known = {job_id: self._listed_outdated.get(run) for job_id, run in self._listed.items()}
         if not self._is_exclusive and None not in known.values() and self._submitter.has_stored_only_new_jobs:
             return {job_id for job_id, is_outdated in known.items() if is_outdated}
+        return await self._scan_outcomes()
+
+    async def _scan_outcomes(self) -> set[str]:
+        """As `_retry_candidates`, from a listing by outcome."""
         wanted: JobFilter = {"state": FAILED + ["succeeded"] * bool(self._operator_version)}
         pager, outdated, latest_runs = Pager(self.topic, None, wanted), set(), dict(self._listed)
         while not pager.is_finished:

@@ -24,7 +24,7 @@ from ..client import BusClient
 from ..connection import logger
 from ..errors import AccessDenied, BusError, OffsetOutOfRange
 from ..event import JobOptions, new_event
-from ..handles import HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
+from ..handles import HANDOVER_HEADER, HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
 from ..job import REPLAY_STEP_HEADER, Execution, JobMessage, current, run_blocking
 from ..listing import retry_all
 from ..parents import child
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
 R_co = TypeVar("R_co", covariant=True)
 
-HANDOVER_HEADER = "arqonbus-handover"
 HANDOVER_TIME_HEADER = "arqonbus-handover-us"
 RETRY_OF_HEADER = "arqonbus-retry-of"
 MEMBERS_HEADER = "arqonbus-members"

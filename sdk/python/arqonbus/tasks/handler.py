@@ -97,6 +97,13 @@ class Handler:
         return values.value_of(result) if member is None else member._signature.decode_result(result)
 
     def _run(self, arguments: Arguments) -> Any:
+        value = self._call_function(arguments)
+        # A job that fails for a refused event must not hand over.
+        if (sends := current.get()[0].sends) is not None:
+            run_blocking(sends.confirm(blocking))
+        return value
+
+    def _call_function(self, arguments: Arguments) -> Any:
         value = self._signature.call(self._task.function, arguments)
         if not inspect.iscoroutine(value):
             return value

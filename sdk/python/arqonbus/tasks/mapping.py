@@ -138,6 +138,7 @@ def submit(
 ) -> EagerSweep:
     """Stores a job for each call. With a name, only for those without a successful result of the current version."""
     bus, queue, may_exist = task.app.bus, task._queue(), name is not None
+    is_version_named = version is not None
     version = version or (ANY_VERSION if name is None else _current_version(task))
     if name is None and (origin := Origin.of_caller(bus)):
         name, may_exist = origin.next_id(task.topic), origin.is_repeated
@@ -146,6 +147,10 @@ def submit(
     arguments = [call.arguments for call in calls]
     sweep = EagerSweep(bus, bus._producer(queue.name), queue, arguments, name, version, 1, progress, False, {})
     sweep.name, sweep.calls = name or f"{task.name}-{uuid4().hex[:12]}", calls
+    sweep._may_repeat_effects = is_version_named
+    # The app may have a later definition of this task.
+    known = [*task.app.tasks.values(), task]
+    sweep._unsafe_by_topic = {it.topic: it._options.get("replay_safe") is False for it in known}
     if may_exist:
         run_blocking(sweep._list_earlier_jobs())
     try:

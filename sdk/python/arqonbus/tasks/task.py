@@ -121,8 +121,8 @@ class Task(Generic[P, R_co, Direct_co]):
 
         An item is the first argument, a tuple or dict of the arguments, a `Call`, or a DataFrame's row. Several
         iterables give one argument each. Repeating a map with a `name` runs only what is new, has failed, or was
-        answered by another version than the current one or `operator_version`. With `operator_version="*"`, which is
-        the default for `replay_safe=False`, it reuses the results of any version.
+        answered by another version than the current one or `operator_version`. With `operator_version="*"`, it reuses
+        the results of any version. Only an explicit version runs a step with `replay_safe=False` again.
         """
         if isinstance(items, str | bytes | Mapping):
             raise Invalid(

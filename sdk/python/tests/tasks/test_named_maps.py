@@ -14,14 +14,14 @@ def test_a_repeated_map_retries_its_failures_without_listing_all_results(app, mo
             raise ValueError("not yet")
         return 2 * x
 
-    scan = sweep_base.SweepBase._retry_candidates
+    scan = sweep_base.SweepBase._scan_outcomes
 
     async def checked_scan(sweep):
         # A slow broker may list a job without its result.
         assert not sweep._listed_outdated.keys() >= set(sweep._listed.values())
         return await scan(sweep)
 
-    monkeypatch.setattr(sweep_base.SweepBase, "_retry_candidates", checked_scan)
+    monkeypatch.setattr(sweep_base.SweepBase, "_scan_outcomes", checked_scan)
     app.start()
     for _ in range(2):
         assert [bool(row["error"]) for row in double.map([1, 2], name="m").rows()] == [False, True]
