@@ -1,7 +1,9 @@
 //! Keeps replayed jobs away from a worker that has not declared itself free of side effects.
 
+use arqon_proto::Outcome;
+
 use super::job::Job;
-use crate::{Outcome, event::NewEvent};
+use crate::event::NewEvent;
 
 const REFUSAL: &str = "replay_safe is not declared for this worker, so the job was not run; declare it if the worker \
                        has no external side effects, or start the replay with --allow-effects";
