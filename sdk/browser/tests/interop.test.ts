@@ -123,7 +123,7 @@ test("a page reads Python's stream, restarts it and aborts it", withPython, asyn
   const items = await bus.evaluate(async (bus) => {
     await (await bus.beginStream("a.streams", "m")).abort("unplugged");
     const items = [];
-    for await (const item of await bus.readStreams({ topic: "a.streams", stream: "m" })) {
+    for await (const item of await bus.readStreams({ topic: "a.streams", stream: "m", from: "earliest" })) {
       items.push(item.kind === "chunk" ? [item.number, ...item.payload] : item);
     }
     return items;
