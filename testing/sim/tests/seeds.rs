@@ -160,7 +160,7 @@ fn every_change_of_partitions_and_replicas_completes_during_faults() {
 
 #[test]
 fn an_exclusive_queue_survives_dying_gateways_and_nodes() {
-    let report = run(4, &["--rigs", "--faults", "Kill,Partition", "--length=12s"]);
+    let report = run(16, &["--rigs", "--faults", "Kill,Partition", "--length=12s"]);
     assert!(report.cut_pulse_count > 0 && report.pulse_count > report.cut_pulse_count, "{report:?}");
     assert!(report.violation.is_empty(), "{:?}", report.violation);
 }

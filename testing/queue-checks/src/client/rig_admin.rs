@@ -33,16 +33,20 @@ async fn spent(shared: &Shared, connection: &Client, change: Option<wire::Budget
     Some(Usage { runs, microjoules })
 }
 
-/// Sets the first budget and `require_silence`, retrying until that succeeds.
+/// Sets the first budget and the safeguards, retrying until that succeeds.
 pub(super) async fn set_up(shared: &Shared) {
     let Some(connection) = shared.connect() else { return };
     while set_budget(shared, &connection, 0, FIRST_BUDGET).await.is_none() {
         sleep(RETRY_DELAY).await;
     }
-    let change = wire::QueueSettingsChange { require_silence: Some(true), ..Default::default() };
-    // An upgrade test starts with a cluster that lacks the setting.
-    while shared.setup.requires_silence()
-        && let Err(error) = connection.configure_queue(&shared.jobs, change).await
+    let change = wire::QueueSettingsChange {
+        require_silence: Some(shared.setup.requires_silence()),
+        // The submitters have no producer id, because they send each batch only once.
+        require_idempotence: Some(false),
+        ..Default::default()
+    };
+    // An upgrade test starts with a cluster that lacks the settings.
+    while let Err(error) = connection.configure_queue(&shared.jobs, change).await
         && error.code() != Some(wire::ErrorCode::UpgradeUnfinished)
     {
         tracing::debug!("cannot configure {}: {error}", shared.jobs);
