@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from upgrade_steps import apply_upgrade_steps
 
 ROOT = Path(__file__).parents[2]
 RELEASES = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "releases"
@@ -21,13 +22,25 @@ class Build:
     """A directory for `PYTHONPATH`."""
 
 
-@pytest.fixture(scope="session")
-def release_tree():
-    tree = RELEASES / VERSION
+def extract_release(tree):
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
     archive = subprocess.check_output(["git", "archive", COMMIT], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=tree, check=True)
+    return tree
+
+
+@pytest.fixture(scope="session")
+def release_tree():
+    """Unchanged, for the released binary and package, and for programs that need no upgrade step."""
+    return extract_release(RELEASES / VERSION)
+
+
+@pytest.fixture(scope="session")
+def upgraded_tree():
+    """With the changelog's upgrade steps, for the current clients."""
+    tree = extract_release(RELEASES / f"{VERSION}-upgraded")
+    apply_upgrade_steps(tree)
     return tree
 
 

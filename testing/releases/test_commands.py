@@ -5,6 +5,8 @@ import re
 import subprocess
 from pathlib import Path
 
+from upgrade_steps import REMOVED_OPTIONS
+
 PROGRAM = os.environ["ARQON_PROGRAM"]
 CLI_TESTS = os.environ["ARQON_CLI_TESTS"]
 """The test binary of `cli/`, which can follow the guides of another tree."""
@@ -24,8 +26,8 @@ def follow_guides(tree, **variables):
     assert f" {len(tests)} passed; 0 failed" in ran.stdout, ran.stdout
 
 
-def test_the_guides_with_the_current_cli(release_tree):
-    follow_guides(release_tree)
+def test_the_guides_with_the_current_cli(upgraded_tree):
+    follow_guides(upgraded_tree)
 
 
 def test_the_guides_with_the_released_cli(release_tree, release_build):
@@ -44,4 +46,4 @@ def test_every_command_still_has_its_options(release_tree):
         command = section.partition("\n")[0].strip("`").split()
         current = subprocess.check_output([PROGRAM, *command, "--help"], text=True)
         shared = re.findall(r"`(--[\w-]+)`", section.partition("[Shared options]")[2])
-        assert set() < {*global_options, *shared, *options(section)} <= options(current), command
+        assert set() < {*global_options, *shared, *options(section)} - REMOVED_OPTIONS <= options(current), command

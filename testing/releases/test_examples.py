@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from arqonbus import LocalBus
-from conftest import COMMIT, ROOT
+from conftest import ROOT
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 TIMEOUT = 120
@@ -87,8 +87,9 @@ def test_the_lab(release_tree):
     subprocess.run([release_tree / "examples/lab/run"], check=True)
 
 
-def test_the_slow_examples_are_those_that_other_suites_run():
+def test_the_slow_examples_are_those_that_other_suites_run(upgraded_tree):
     """The suites `embeddings` and `kafka-*` run today's copy. Once that differs, run the release's copy here."""
-    changed = ["git", "diff", "--name-only", "--diff-filter=a", COMMIT, "--", "examples/kafka"]
-    files = subprocess.check_output([*changed, "examples/embeddings", ":!*.md"], cwd=ROOT, text=True)
-    assert files == ""
+    files = [it for name in ("embeddings", "kafka") for it in (upgraded_tree / "examples" / name).rglob("*")]
+    sources = [it.relative_to(upgraded_tree) for it in files if it.is_file() and it.suffix not in (".md", ".pyc")]
+    assert sources
+    assert [it for it in sources if (upgraded_tree / it).read_bytes() != (ROOT / it).read_bytes()] == []

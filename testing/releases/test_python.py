@@ -10,8 +10,9 @@ GUIDE_TESTS = [
     "test_replays.py::test_the_guide_prints_what_it_says",
     "operator/test_guide.py::test_guide_examples_run_and_type_check",
     "tasks/test_app_guide.py",
-    "tasks/test_evaluation_sets.py::test_the_guide",
 ]
+# This guide runs the current CLI, so it needs its upgrade step with either SDK.
+EVALUATION_TEST = "tasks/test_evaluation_sets.py::test_the_guide"
 
 
 def run_tests(tree, tests, **variables):
@@ -19,12 +20,13 @@ def run_tests(tree, tests, **variables):
     subprocess.run(command, cwd=tree, env=os.environ | {"ARQON_TEST_FULL": "1"} | variables, check=True)
 
 
-def test_the_guides_with_the_current_sdk(release_tree):
-    run_tests(release_tree, [*GUIDE_TESTS, "test_docs.py::test_examples_type_check"])
+def test_the_guides_with_the_current_sdk(upgraded_tree):
+    run_tests(upgraded_tree, [*GUIDE_TESTS, EVALUATION_TEST, "test_docs.py::test_examples_type_check"])
 
 
-def test_the_guides_with_the_released_sdk(release_tree, release_build):
+def test_the_guides_with_the_released_sdk(release_tree, upgraded_tree, release_build):
     path = {"PYTHONPATH": str(release_build.packages)}
     locate = [sys.executable, "-c", "import arqonbus; print(arqonbus.__file__)"]
     assert subprocess.check_output(locate, env=os.environ | path, text=True).startswith(str(release_build.packages))
     run_tests(release_tree, GUIDE_TESTS, **path)
+    run_tests(upgraded_tree, [EVALUATION_TEST], **path)

@@ -1,0 +1,27 @@
+"""The upgrade steps in CHANGELOG.md (Breaking) that the last release's manual and examples need with current clients.
+
+Only a step that the changelog gives belongs here. Any other failure of this suite is a regression.
+"""
+
+from pathlib import Path
+
+# "Without a terminal, `topic delete`, ... delete events only with `--yes`": remove `--protect-data`.
+REMOVED_OPTIONS = {"--protect-data"}
+
+# File, old text, new text.
+REPLACEMENTS = [
+    # "Without a terminal, `topic delete`, ... delete events only with `--yes`": add it to such scripts.
+    ("docs/guides/compaction.md", "arqon topic compact devices", "arqon topic compact devices --yes"),
+    # "A worker runs the jobs of a replay, load test or evaluation only if it declares `replay_safe`."
+    ("docs/guides/evaluation-sets.md", "app = App()", "app = App(replay_safe=True)"),
+    ("docs/guides/python-replays.md", 'replays="only")', 'replays="only", replay_safe=True)'),
+    ("examples/embeddings/embeddings.ipynb", "replays=replays)", "replays=replays, replay_safe=True)"),
+    ("examples/embeddings/intents.py", 'else "only")', 'else "only", replay_safe=True)'),
+]
+
+
+def apply_upgrade_steps(tree: Path) -> None:
+    for file, old, new in REPLACEMENTS:
+        text = (tree / file).read_text()
+        assert text.count(old) == 1, f"{file} must contain {old!r} exactly once"
+        (tree / file).write_text(text.replace(old, new))
