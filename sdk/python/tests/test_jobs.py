@@ -308,9 +308,9 @@ def test_a_job_id_is_refused_for_the_same_bytes_with_another_meaning(bus: BusCli
     for other in zeros.reshape(3, 2), zeros.astype("i4"):
         with pytest.raises(BusError, match="has another payload"):
             bus.submit(jobs, other, job_id="frame")
-    bus.submit(jobs, {"order": 17}, job_id="order", schema="charge")
+    bus.submit(jobs, {"order": 17}, job_id="order", schema="charge.v1")
     with pytest.raises(BusError, match="has another payload"):
-        bus.submit(jobs, {"order": 17}, job_id="order", schema="refund")
+        bus.submit(jobs, {"order": 17}, job_id="order", schema="refund.v1")
 
 
 def test_a_join_id_is_refused_for_other_members(bus: BusClient, jobs: str) -> None:
