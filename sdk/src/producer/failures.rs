@@ -1,4 +1,4 @@
-//! The failed events whose errors nobody has read, which the next flush or close reports.
+//! The failed events whose errors the caller has not read, which the next flush or close reports.
 
 use std::collections::BTreeMap;
 

@@ -168,7 +168,8 @@ impl GroupApi {
             ));
         }
         self.router.metadata.published().state.require_feature(Feature::NewGroups)?;
-        let (topic, group) = (&topic, &group);
+        let topic = &topic;
+        let group = &group;
         let calls = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
             let request = wire::AddGroupRequest { group: placement.group, name: group.clone(), all_jobs };

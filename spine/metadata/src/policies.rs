@@ -493,8 +493,12 @@ mod tests {
         bind_override(&mut state, "x", "one");
         bind(&mut state, "x", "nvm", false).unwrap();
         assert_eq!(enforcing(&state, "x"), "one nvm");
-        let (tenant, pattern, policy) = ("acme".into(), "x".into(), "one".into());
-        let unbind = wire::UnbindPolicyCommand { tenant, pattern, shadow: false, policy };
+        let unbind = wire::UnbindPolicyCommand {
+            tenant: "acme".into(),
+            pattern: "x".into(),
+            shadow: false,
+            policy: "one".into(),
+        };
         run(&mut state, Command::UnbindPolicy(unbind.clone())).unwrap();
         assert_eq!(run(&mut state, Command::UnbindPolicy(unbind)).unwrap_err().kind, ErrorKind::NotFound);
         assert_eq!(enforcing(&state, "x"), "all nvm", "the exemption has ended");
