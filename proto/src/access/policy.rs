@@ -2,6 +2,7 @@
 
 mod bindings;
 mod chain;
+mod changes;
 
 use bytes::Bytes;
 
