@@ -93,6 +93,8 @@ features! {
     20  QueueTasks         "The app that owns a queue, and the settings that the code of its task has set."
     20  RestoredPromotions "The restore of a queue brings back its promotions and its place in apps."
     20  EdgeRenames        "A renamed edge keeps its offsets, and an edge that replaces a paused one is paused."
+    20  DuplicateJobs      "A queue remembers which of its records are duplicates for as long as it retains them."
+    20  PausedEdges        "A new edge can start paused."
     20  EdgeJobIds         "An edge partitions jobs without a key by their id, and skips the references of handovers."
     20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
 }

@@ -1442,6 +1442,8 @@ pub struct JobsState {
     pub derived_ids: ::core::option::Option<DerivedJobIds>,
     #[prost(bytes = "bytes", tag = "42")]
     pub id_secret: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "48")]
+    pub duplicates: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DerivedJobIds {
@@ -2264,6 +2266,8 @@ pub struct ApplyCircuitCommand {
     pub rollback_to: u64,
     #[prost(bytes = "bytes", tag = "7")]
     pub request_id: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "8")]
+    pub start_paused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCircuitCommand {
@@ -3803,6 +3807,8 @@ pub struct ApplyCircuitRequest {
     pub rollback_to: u64,
     #[prost(message, repeated, tag = "6")]
     pub earlier: ::prost::alloc::vec::Vec<Circuit>,
+    #[prost(string, repeated, tag = "7")]
+    pub start_paused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyCircuitResponse {

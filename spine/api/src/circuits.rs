@@ -52,11 +52,23 @@ impl CircuitApi {
         authorize(session, &request)?;
         self.router.metadata.refresh().await;
         self.router.require_started()?;
-        let wire::ApplyCircuitRequest { name, mut edges, dry_run, expected_revision, rollback_to, earlier } = request;
+        let wire::ApplyCircuitRequest {
+            name,
+            mut edges,
+            dry_run,
+            expected_revision,
+            rollback_to,
+            earlier,
+            start_paused,
+        } = request;
         let published = self.router.metadata.published();
         let known = published.state.circuit(&session.tenant, &name).ok();
         if !dry_run && !earlier.is_empty() {
             return Err(invalid("earlier", "earlier circuits can only be given in a dry run"));
+        }
+        if !start_paused.is_empty() {
+            // An earlier version would ignore them.
+            published.state.require_feature(arqon_proto::Feature::PausedEdges)?;
         }
         if rollback_to > 0 {
             let known = published.state.circuit(&session.tenant, &name)?;
@@ -99,6 +111,7 @@ impl CircuitApi {
             time_ms: self.health.clock.now_ms(),
             rollback_to,
             request_id,
+            start_paused,
         };
         let before = known.map(to_circuit);
         let mut warnings = self.warnings(session, &command.edges);

@@ -210,8 +210,19 @@ impl MetadataState {
 
     pub(super) fn apply_circuit(&mut self, command: wire::ApplyCircuitCommand) -> Result<(), Error> {
         self.require_feature(Feature::Circuits)?;
-        let wire::ApplyCircuitCommand { tenant, name, edges, expected_revision, time_ms, rollback_to, request_id } =
-            command;
+        let wire::ApplyCircuitCommand {
+            tenant,
+            name,
+            edges,
+            expected_revision,
+            time_ms,
+            rollback_to,
+            request_id,
+            start_paused,
+        } = command;
+        if !start_paused.is_empty() {
+            self.require_feature(Feature::PausedEdges)?;
+        }
         if edges.iter().any(|edge| edge.job.is_some()) {
             self.require_feature(Feature::EdgeOptions)?;
         }
@@ -259,8 +270,12 @@ impl MetadataState {
         }
         let revision = known_revision + 1;
         let derived = edges.iter().filter(|edge| is_broker_edge(edge));
-        let derived: Vec<_> =
+        let first_new_edge = self.circuits.next_edge;
+        let mut derived: Vec<_> =
             derived.map(|edge| self.existing_or_new_edge(&tenant, known.as_ref(), &edges, edge, revision)).collect();
+        for edge in derived.iter_mut().filter(|edge| edge.edge_id >= first_new_edge) {
+            edge.paused |= start_paused.contains(&edge.name);
+        }
         let circuit_id = known.as_ref().map_or(self.circuits.next_circuit, |known| known.circuit_id);
         self.circuits.next_circuit = self.circuits.next_circuit.max(circuit_id + 1);
         self.record_removal(known.as_ref(), &edges, &derived);

@@ -41,6 +41,8 @@ pub struct Jobs {
     scheduled: BTreeSet<(u64, u64)>,
     scheduled_offsets: RoaringTreemap,
     parked: RoaringTreemap,
+    /// The parked submissions that repeat an earlier job. They outlast the job's id.
+    duplicates: RoaringTreemap,
     /// Job offsets for each non-zero priority.
     by_priority: BTreeMap<i32, RoaringTreemap>,
     /// Jobs that were re-appended when due, kept until all groups have settled them.
@@ -132,6 +134,11 @@ impl Jobs {
             job.expires_ms > 0 && job.due_ms == 0 && (job.expires_ms >= time_ms || job.origin.is_some())
         };
         self.expiring.extend(jobs.iter().filter(|(_, job)| can_expire(job)).map(|(index, _)| base_offset + index));
+    }
+
+    /// Remembers the duplicates that [`Self::record`] has found.
+    pub(crate) fn record_duplicates(&mut self, outcome: &JobsOutcome) {
+        self.duplicates.extend(outcome.known.iter().map(|known| known.offset));
     }
 
     /// Records one job. If its id is a duplicate, returns the offset of the existing job.
@@ -226,6 +233,7 @@ impl Jobs {
     /// Drops the state for offsets below `offset`.
     pub(crate) fn trim(&mut self, offset: u64) {
         self.parked.remove_range(..offset);
+        self.duplicates.remove_range(..offset);
         self.cancelled.remove_range(..offset);
         self.by_priority.values_mut().for_each(|offsets| _ = offsets.remove_range(..offset));
         self.by_priority.retain(|_, offsets| !offsets.is_empty());
@@ -281,6 +289,11 @@ impl Jobs {
     /// Whether delivery skips `offset`.
     pub fn is_parked(&self, offset: u64) -> bool {
         self.parked.contains(offset)
+    }
+
+    /// Whether the record at `offset` repeats an earlier job. False for those that were written before format 20.
+    pub fn is_duplicate(&self, offset: u64) -> bool {
+        self.duplicates.contains(offset)
     }
 
     /// Whether any of `offsets` is parked.
@@ -422,6 +435,7 @@ impl Jobs {
             due_gaps: due_gaps.collect(),
             due_offsets: self.scheduled.iter().map(|(_, offset)| *offset).collect(),
             parked: to_bytes(&self.parked),
+            duplicates: to_bytes(&self.duplicates),
             priorities: priorities.collect(),
             moved_first,
             moved_to,
@@ -451,6 +465,7 @@ impl Jobs {
         }
         jobs.scheduled_offsets.extend(state.due_offsets);
         jobs.parked = to_offsets(&state.parked, "offsets of jobs")?;
+        jobs.duplicates = to_offsets(&state.duplicates, "offsets of jobs")?;
         for offsets in state.priorities {
             jobs.by_priority.insert(offsets.priority, to_offsets(&offsets.offsets, "offsets of jobs")?);
         }

@@ -411,7 +411,11 @@ impl PartitionState {
         if self.format >= Feature::ExpiryIndex.format() {
             self.jobs.record_expiring(header.base_offset.0, time_ms, &jobs);
         }
-        self.jobs.record(header.base_offset.0, time_ms, &jobs).encode_to_vec().into()
+        let outcome = self.jobs.record(header.base_offset.0, time_ms, &jobs);
+        if self.format >= Feature::DuplicateJobs.format() {
+            self.jobs.record_duplicates(&outcome);
+        }
+        outcome.encode_to_vec().into()
     }
 
     /// Records the provenance of the records and returns their job stamps.

@@ -141,7 +141,9 @@ mod tests {
         let chain = evaluate_chain(policies.iter().map(policy).collect(), batch_of(&payloads), |policy, batch| {
             ready(evaluate(&policy.name, &batch))
         });
-        let Poll::Ready(outcome) = pin!(chain).poll(&mut Context::from_waker(Waker::noop())) else { panic!("it waits") };
+        let Poll::Ready(outcome) = pin!(chain).poll(&mut Context::from_waker(Waker::noop())) else {
+            panic!("it waits")
+        };
         outcome
     }
 

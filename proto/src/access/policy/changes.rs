@@ -1,7 +1,9 @@
 //! The events of a batch that later policies have changed, which an earlier policy evaluates again.
 
 use super::BatchVerdict;
-use crate::{Batch, BatchBuilder, Compression, DecodeError, ProducerStamp, Record, RecordLimit, records, wire::Verdict};
+use crate::{
+    Batch, BatchBuilder, Compression, DecodeError, ProducerStamp, Record, RecordLimit, records, wire::Verdict,
+};
 
 /// The changed events of a batch.
 pub(super) struct Changes {

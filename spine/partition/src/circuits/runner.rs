@@ -307,7 +307,9 @@ impl Runner {
         }
         let shared = self.replica.machine.lock();
         let jobs = shared.state.jobs();
-        let is_duplicate = jobs.is_parked(offset) && job.is_some_and(|job| duplicate_of(jobs, offset, job).is_some());
+        // A duplicate from before format 20 is known only by its id.
+        let repeats_id = || job.is_some_and(|job| duplicate_of(jobs, offset, job).is_some());
+        let is_duplicate = jobs.is_parked(offset) && (jobs.is_duplicate(offset) || repeats_id());
         // A restore cancels the runs that have a retry, and an edge into a queue takes only the first run.
         is_duplicate || (jobs.is_cancelled(offset) && jobs.retry_of(offset).is_none())
     }
