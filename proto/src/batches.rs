@@ -20,6 +20,7 @@ pub(crate) mod batch_slice;
 pub(crate) mod compaction;
 pub(crate) mod compression;
 pub(crate) mod embedded_control;
+pub(crate) mod encoding;
 pub mod headers;
 pub mod provenance;
 pub(crate) mod record;

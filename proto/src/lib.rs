@@ -57,6 +57,7 @@ pub use access::token::{
 pub use access::verdicts::VerdictSums;
 pub use batches::batch::{BATCH_HEADER_SIZE, Batch, BatchKind, Compression, FORMAT_VERSION, Header, chain_start};
 pub use batches::compaction::{TOMBSTONE_EXTENSION, is_tombstone};
+pub use batches::encoding::{ARRAY_HEADERS, CONTENT_HEADER, DTYPE_HEADER, SHAPE_HEADER};
 pub use batches::headers;
 pub use batches::provenance;
 pub use batches::record::{

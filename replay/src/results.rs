@@ -5,16 +5,12 @@ use std::collections::{BTreeSet, HashSet};
 use arqon_admin::{CLOCK_SKEW_MS, Error};
 use arqon_compare::{Comparison, Job, Layout, Outcome};
 use arqon_proto::wire::{self, Cause};
-use arqon_proto::{ARTIFACTS_HEADER, ArtifactName};
+use arqon_proto::{ARTIFACTS_HEADER, ArtifactName, DTYPE_HEADER, SHAPE_HEADER};
 use arqon_sdk::{Client, ConsumerOptions, Event, From};
 use bytes::Bytes;
 
 use super::contents::load;
 use super::{Replay, calls};
-
-/// Headers of a result that is a raw array, as the Python SDK sets them.
-pub(super) const DTYPE_HEADER: &str = "arqonbus-dtype";
-const SHAPE_HEADER: &str = "arqonbus-shape";
 
 /// The side of a comparison that a replay's results belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

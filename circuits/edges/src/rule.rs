@@ -4,8 +4,8 @@ use arqon_expressions::{CompileError, Expression, ResultType, Value};
 use arqon_proto::limits::HOP_COUNT_MAX;
 use arqon_proto::provenance::HANDOVER_SCHEMA;
 use arqon_proto::{
-    ARTIFACTS_HEADER, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass,
-    is_job_header, is_tombstone, retried_run,
+    ARRAY_HEADERS, ARTIFACTS_HEADER, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit,
+    TopicClass, is_job_header, is_tombstone, retried_run,
     wire::{EdgeDefinition, EdgeTarget, RecordExtension},
 };
 use bytes::Bytes;
@@ -18,8 +18,6 @@ use crate::{job_options::JobOptions, source::SourceEvent};
 /// chooses a partition, and takes a handover's reference for a good result. Version 1 also rounds the numbers that it
 /// copies, keeps `ARRAY_HEADERS` on a new payload and has no job options.
 pub const LANGUAGE: u32 = 3;
-/// Headers that describe the payload, and become wrong when it is replaced.
-const ARRAY_HEADERS: [&str; 2] = ["arqonbus-dtype", "arqonbus-shape"];
 /// Events without a key move to the next partition after this many source offsets.
 const ROUND_ROBIN_LENGTH: u64 = 16;
 /// Headers of an event on which an expression has failed.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::payload_error;
+use arqon_proto::{ARRAY_HEADERS, DTYPE_HEADER, payload_error};
 use arqon_sdk::{Event, NewEvent, Replay};
 use bytes::{Bytes, BytesMut};
 use reqwest::{
@@ -31,8 +31,6 @@ use crate::{
 const REDIRECT_COUNT_MAX: usize = 5;
 /// Maximum bytes read from the body of an error response.
 const ERROR_BODY_SIZE_MAX: usize = 64 << 10;
-/// The headers that describe a numpy array, whose payload is its raw bytes.
-const ARRAY_HEADERS: [&str; 3] = ["arqonbus-dtype", "arqonbus-shape", "arqonbus-fields"];
 /// nginx answers 400 with one of these titles when the client certificate is missing or invalid.
 const NGINX_CERTIFICATE_ERRORS: [&str; 2] =
     ["400 No required SSL certificate was sent", "400 The SSL certificate error"];
@@ -223,7 +221,7 @@ fn is_html(body: &[u8]) -> bool {
 }
 
 fn is_array(job: &Event) -> bool {
-    job.headers.contains_key(ARRAY_HEADERS[0]) && members(job).is_err()
+    job.headers.contains_key(DTYPE_HEADER) && members(job).is_err()
 }
 
 fn is_certificate_error(status: StatusCode, body: &[u8]) -> bool {

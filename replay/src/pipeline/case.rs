@@ -6,8 +6,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use arqon_admin::Error;
 use arqon_compare::{Job, canonical_json};
-use arqon_proto::ArtifactName;
 use arqon_proto::limits::PAYLOAD_SIZE_MAX;
+use arqon_proto::{ARRAY_HEADERS, ArtifactName, CONTENT_HEADER, DTYPE_HEADER};
 use arqon_sdk::{Client, Event};
 use futures_util::stream::BoxStream;
 use ring::digest::{SHA256, digest};
@@ -18,8 +18,6 @@ pub(super) const STEP_COUNT_MAX: usize = 250_000;
 /// A case whose steps have more bytes is unjudged.
 pub(super) const TRACE_SIZE_MAX: usize = 256 << 20;
 
-/// The headers that say how to read a payload.
-const ENCODING_HEADERS: [&str; 4] = ["arqonbus-dtype", "arqonbus-shape", "arqonbus-fields", "arqonbus-content"];
 const TRACING_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
 
 /// On the result of a step that is not run, if no result was recorded for its input.
@@ -153,7 +151,10 @@ pub fn is_same(one: &Event, other: &Event) -> bool {
     let is_identical = one.payload == other.payload && one.payload_reference() == other.payload_reference();
     one.schema == other.schema
         && one.key == other.key
-        && ENCODING_HEADERS.iter().all(|name| one.headers.get(*name) == other.headers.get(*name))
+        && ARRAY_HEADERS
+            .into_iter()
+            .chain([CONTENT_HEADER])
+            .all(|name| one.headers.get(name) == other.headers.get(name))
         && (is_identical || content(one) == content(other))
         && attached_digests(one) == attached_digests(other)
         && one.outcome().is_success() == other.outcome().is_success()
@@ -176,7 +177,7 @@ fn content(event: &Event) -> Content<'_> {
         return Content::Digest(digest(&SHA256, &event.payload).as_ref().to_vec());
     }
     match str::from_utf8(&event.payload) {
-        Ok(text) if !event.headers.contains_key("arqonbus-dtype") => {
+        Ok(text) if !event.headers.contains_key(DTYPE_HEADER) => {
             let text = without_artifact_positions(text);
             Content::Text(canonical_json(text.as_bytes()).map_or(text, Cow::Owned))
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use arqon_admin::Error;
 use arqon_compare::Outcome;
+use arqon_proto::DTYPE_HEADER;
 use arqon_sdk::{Client, Event};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 use super::trial::{Final, Run, Trial};
 use crate::contents::load;
 use crate::manifest::digest_text;
-use crate::results::DTYPE_HEADER;
 
 /// The schema of an object that has several final results, by the name of their last edge.
 const SCHEMA: &str = "arqonbus.pipeline.v1";

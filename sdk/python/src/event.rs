@@ -5,6 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use arqon_proto::CONTENT_HEADER;
 use arqon_proto::{OUTCOME_HEADER, limits::HEADER_COUNT_MAX, provenance::CALLS_HEADER};
 use arqon_sdk::{
     CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, Parent, TOMBSTONE_HEADER, wire,
@@ -20,8 +21,6 @@ use pyo3::{
 
 use crate::{artifacts::artifact_of, error, finalization::call_python, pending::seconds_of};
 
-/// Marks a result as `text` or `bytes`, which may look like JSON or like each other.
-pub const CONTENT_HEADER: &str = "arqonbus-content";
 const TYPE_PREFIX: &str = "EVENT_TYPE_";
 
 /// Calibration, instrument and commit.

@@ -1,7 +1,7 @@
 //! One job with its result, and the columns that Python turns into an Arrow batch.
 
 use arqon_proto::{
-    JOB_ID_HEADER, Outcome, payload_error,
+    CONTENT_HEADER, DTYPE_HEADER, JOB_ID_HEADER, Outcome, payload_error,
     provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink, PARENT_HEADER},
 };
 use arqon_sdk::wire::{Pipeline, PipelineState};
@@ -9,10 +9,9 @@ use pyo3::{IntoPyObjectExt, prelude::*};
 use serde::de::IgnoredAny;
 
 use super::Stored;
-use crate::event::{CONTENT_HEADER, Event};
+use crate::event::Event;
 
 const SWEEP_HEADER: &str = "arqonbus-sweep";
-const DTYPE_HEADER: &str = "arqonbus-dtype";
 
 /// JSON text, or an event whose payload Python must load or convert.
 enum Payload {

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    ArtifactName, Batch, DecodeError, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER, RecordRef,
-    is_derived_id, is_sweep_id, limits, named_artifacts,
+    ARRAY_HEADERS, ArtifactName, Batch, DecodeError, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER,
+    RecordRef, is_derived_id, is_sweep_id, limits, named_artifacts,
     provenance::{JobLink, PARENT_HEADER},
     records,
     wire::{self, JobStamp},
@@ -26,9 +26,6 @@ use crate::{Replica, term::Leading};
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// A parent whose partition does not answer in this time counts as open.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The headers that say how to read the bytes of an array.
-const ARRAY_HEADERS: [&str; 3] = ["arqonbus-dtype", "arqonbus-shape", "arqonbus-fields"];
 
 /// The key of a partition's payload digests. Readers see the digests, and without a key they could guess what a policy
 /// has redacted.
