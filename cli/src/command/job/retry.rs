@@ -95,8 +95,8 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     retried.into_count()?;
     match (count, matched.saturating_sub(count)) {
         _ if skipped.count > 0 => Err(Failure::failed(format!(
-            "retried {} of {topic}, and left out {}; submit those pipelines again, repeat their named map, or retry \
-             a follow-up without its members with --pipeline=false",
+            "retried {} of {topic}, and left out {}; submit those pipelines again under new job ids, or retry a \
+             follow-up without its members with --pipeline=false. A step that a restore has expired may have succeeded",
             output::counted(count, "step"),
             skipped.count
         ))),
