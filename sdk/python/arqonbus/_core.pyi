@@ -729,6 +729,7 @@ def declare_queue(
     app: str | None = None,
     settings: str | None = None,
     cron: str | None = None,
+    is_reserved: bool | None = None,
 ) -> Pending[Topic]: ...
 def resolve_payload(client: Client, event: Event) -> Pending[Event]: ...
 def set_schedule(
@@ -825,6 +826,9 @@ class Topic:
     @property
     def _task(self) -> tuple[str, str, str]:
         """The app that has claimed the queue, and the settings (JSON) and cron expression that its task has set."""
+    @property
+    def _is_reserved(self) -> bool | None:
+        """Whether that app was the first user of the queue. `None` until a task has recorded it."""
     @property
     def partitioner(self) -> str:
         """The hash that maps keys to partitions: `xxh3`, or Kafka's `murmur2`."""

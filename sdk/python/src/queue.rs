@@ -70,7 +70,7 @@ pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyRe
 }
 
 #[pyfunction]
-#[pyo3(signature = (client, topic, change = None, *, app = None, settings = None, cron = None))]
+#[pyo3(signature = (client, topic, change = None, *, app = None, settings = None, cron = None, is_reserved = None))]
 pub fn declare_queue(
     client: &Client,
     topic: String,
@@ -78,10 +78,11 @@ pub fn declare_queue(
     app: Option<String>,
     settings: Option<String>,
     cron: Option<String>,
+    is_reserved: Option<bool>,
 ) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     let change = change.map(wire::QueueSettingsChange::from);
-    let task = Some(wire::QueueTask { app, settings, cron }).filter(|task| *task != wire::QueueTask::default());
+    let task = Some(wire::QueueTask { app, settings, cron, is_reserved }).filter(|task| *task != wire::QueueTask::default());
     Ok(Pending::new(async move { client.declare_queue(&topic, change, task).await.map(Topic::from) }))
 }
 

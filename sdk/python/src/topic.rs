@@ -22,6 +22,7 @@ pub struct Topic {
     app_versions: Vec<String>,
     /// The app that has claimed the queue, and the settings and the cron expression that its task has set.
     task: (String, String, String),
+    is_reserved: Option<bool>,
     compact: bool,
     compaction_delay: Option<f64>,
     compaction_lag: Option<f64>,
@@ -107,6 +108,7 @@ impl From<TopicDescription> for Topic {
         let task = description.task.clone().unwrap_or_default();
         Self {
             task: (task.app().to_owned(), task.settings().to_owned(), task.cron().to_owned()),
+            is_reserved: task.is_reserved,
             compact: compaction.is_some(),
             compaction_delay: compaction.map(|it| seconds(it.delay_ms)),
             compaction_lag: compaction.map(|it| seconds(it.lag_ms)),
@@ -141,6 +143,11 @@ impl Topic {
     #[getter]
     fn _task(&self) -> (String, String, String) {
         self.task.clone()
+    }
+
+    #[getter]
+    fn _is_reserved(&self) -> Option<bool> {
+        self.is_reserved
     }
 
     fn __repr__(&self) -> String {

@@ -820,7 +820,7 @@ fn format_20_matches_its_fixture() {
     run(topic(rig, b""));
 
     let settings = Some(r#"{"concurrency":3}"#.to_owned());
-    let task = wire::QueueTask { app: Some("search".into()), settings, cron: Some("@daily".into()) };
+    let task = wire::QueueTask { app: Some("search".into()), settings, cron: Some("@daily".into()), is_reserved: None };
     run(Command::AlterTopic(wire::AlterTopicCommand {
         tenant: "acme".into(),
         name: "a.jobs".into(),

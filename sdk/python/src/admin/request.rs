@@ -28,6 +28,7 @@ pub enum Request {
         confirm: bool,
     },
     ListCircuits {},
+    LiveWorkers {},
     DescribeCircuit {
         name: String,
     },
@@ -224,6 +225,7 @@ impl Request {
                 }
                 circuit::list_document(&response.get_ref().circuits, is_stale(&response))
             }
+            Self::LiveWorkers {} => live_workers(&mut control.await?).await?,
             Self::DescribeCircuit { name } => {
                 let (circuit, edges) = circuit::describe(&mut control.await?, &name).await?;
                 circuit::status_document(&circuit, &edges)
@@ -342,4 +344,15 @@ fn changed(mut document: Value, is_changed: bool) -> Value {
 
 fn named<T>(argument: &str, parsed: Result<T, String>) -> Result<T, Error> {
     parsed.map_err(|problem| Error::invalid_argument(format!("{argument}: {problem}")))
+}
+
+/// The type and task options of each live worker, or `null` if the node cannot tell which are live.
+async fn live_workers(control: &mut arqon_admin::Control) -> Result<Value, Error> {
+    let request = control.request(wire::ListOperatorsRequest {});
+    let response = control.client().list_operators(request).await?;
+    if is_stale(&response) {
+        return Ok(Value::Null);
+    }
+    let live = response.into_inner().operators.into_iter().filter(|it| it.live).filter_map(|it| it.registration);
+    Ok(live.map(|it| json!({ "type": it.operator_type, "options": it.task_options })).collect())
 }

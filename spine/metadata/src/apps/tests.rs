@@ -158,7 +158,8 @@ fn the_record_is_bounded_and_ends_with_its_last_queue() {
 
 fn declare(state: &mut MetadataState, name: &str, app: &str) -> Result<(), Error> {
     let topic_id = state.topic("acme", name).unwrap().id;
-    let task = Some(wire::QueueTask { app: Some(app.into()), settings: None, cron: Some("@daily".into()) });
+    let cron = Some("@daily".into());
+    let task = Some(wire::QueueTask { app: Some(app.into()), settings: None, cron, is_reserved: Some(true) });
     let command = AlterTopicCommand { tenant: "acme".into(), name: name.into(), topic_id, task, ..Default::default() };
     run(state, Command::AlterTopic(command))
 }
@@ -173,6 +174,9 @@ fn a_queue_belongs_to_its_first_app_until_that_removes_the_task_or_is_forgotten(
         declare(&mut state, queue, app).unwrap();
     }
     assert_eq!(state.claimed_queues("acme", "search"), QUEUES);
+    let is_reserved = |state: &MetadataState| state.topic("acme", "a.jobs").unwrap().task.as_ref().unwrap().is_reserved;
+    assert_eq!(is_reserved(&state), Some(true));
+    assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
 
     let daily = Schedule { topic: "b.jobs".into(), cron: "@daily".into(), ..Default::default() };
     let set = Some(schedule_command::Change::Set(daily));
@@ -185,4 +189,5 @@ fn a_queue_belongs_to_its_first_app_until_that_removes_the_task_or_is_forgotten(
     change(&mut state, command(AppChange::Forget, "", "", &[])).unwrap();
     declare(&mut state, "a.jobs", "other").unwrap();
     assert_eq!(state.claimed_queues("acme", "other"), ["a.jobs"]);
+    assert_eq!(is_reserved(&state), Some(false));
 }

@@ -18,7 +18,7 @@ use super::{MetadataState, Topic};
 const TASK_SIZE_MAX: usize = 2_048;
 
 impl MetadataState {
-    /// The record of `topic` after `change`. The first app keeps the queue.
+    /// The record of `topic` after `change`. The first app keeps the queue, and the first user decides whether it is reserved.
     pub(super) fn changed_task(&self, topic: &Topic, change: Option<&QueueTask>) -> Result<Option<QueueTask>, Error> {
         let Some(change) = change.cloned() else { return Ok(topic.task.clone()) };
         self.require_feature(Feature::QueueTasks)?;
@@ -33,6 +33,7 @@ impl MetadataState {
             app: known.app.or(change.app),
             settings: change.settings.or(known.settings),
             cron: change.cron.or(known.cron),
+            is_reserved: known.is_reserved.or(change.is_reserved),
         };
         let size = task.encoded_len();
         if size > TASK_SIZE_MAX {
@@ -55,6 +56,7 @@ impl MetadataState {
         let topic = self.topics.get_mut(tenant).and_then(|topics| topics.get_mut(queue));
         if let Some(task) = topic.and_then(|topic| Arc::make_mut(topic).task.as_mut()) {
             task.app = None;
+            task.is_reserved = task.is_reserved.and(Some(false));
         }
     }
 
