@@ -82,7 +82,8 @@ pub fn declare_queue(
 ) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     let change = change.map(wire::QueueSettingsChange::from);
-    let task = Some(wire::QueueTask { app, settings, cron, is_reserved }).filter(|task| *task != wire::QueueTask::default());
+    let task =
+        Some(wire::QueueTask { app, settings, cron, is_reserved }).filter(|task| *task != wire::QueueTask::default());
     Ok(Pending::new(async move { client.declare_queue(&topic, change, task).await.map(Topic::from) }))
 }
 
