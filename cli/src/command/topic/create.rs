@@ -42,7 +42,7 @@ pub struct CreateArgs {
     compact: bool,
     #[command(flatten)]
     compaction: CompactionArgs,
-    /// Keep each key's order also when a Kafka client adds partitions, as `topic alter` does by default
+    /// Refuse a restore into the topic that would break a key's order; adding partitions turns this on
     #[arg(long)]
     keep_key_order: bool,
     /// Default compression of new events, which a producer may override: none, lz4 or zstd

@@ -273,7 +273,7 @@ fn check_multiple(old: u32, new: u32) -> Result<(), Error> {
         let problem = format!(
             "going from {old} to {new} partitions moves keys between existing partitions, so consumer groups \
              cannot keep their order; use a multiple of {old}, such as {}, or accept that with \
-             `--keep-key-order false` (in a file, `keep_key_order: false`)",
+             `arqon topic alter --keep-key-order false` (in a file, `keep_key_order: false`)",
             new.next_multiple_of(old.max(1))
         );
         return Err(invalid("partitions", problem));

@@ -215,6 +215,7 @@ impl Client {
                 message_size_max: request.message_size_max,
                 attempts_max: request.attempts_max,
                 partitions: request.partitions,
+                keep_key_order: request.keep_key_order,
                 empty: grows_queue,
                 ..Default::default()
             };
@@ -239,10 +240,8 @@ impl Client {
                 Ok(topic) if count <= topic.partitions.len() as i32 => Err(Code::InvalidPartitions
                     .because(format_args!("{name} already has {} partitions", topic.partitions.len()))),
                 Ok(topic) => {
-                    // Kafka allows any count, which `keep_key_order` does not.
-                    let keep_key_order = Some(topic.config.keep_key_order);
-                    let partitions = Some(count as u32);
-                    let change = wire::AlterTopicRequest { partitions, keep_key_order, ..Default::default() };
+                    let mut change = wire::AlterTopicRequest { partitions: Some(count as u32), ..Default::default() };
+                    change.keep_key_order_by_default(&topic.config);
                     self.alter(&topic, change, request.validate_only).await.map_err(of_topic_change)
                 }
             };
