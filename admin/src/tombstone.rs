@@ -1,9 +1,8 @@
 //! Publishes a tombstone by hand.
 
-use arqon_proto::wire::ErrorCode;
 use arqon_sdk::{Client, Error, NewEvent, ProducerOptions, Receipt};
 
-/// Publishes `tombstone` wherever its key is. Returns at least one receipt, and a warning if the key may remain.
+/// Publishes `tombstone` wherever its key is. Returns at least one receipt, and a warning if the topic is not compacted.
 ///
 /// # Errors
 /// As [`Client::delete_key`].
@@ -12,17 +11,11 @@ pub async fn publish(
     topic: &str,
     tombstone: NewEvent,
 ) -> Result<(Vec<Receipt>, Option<String>), Error> {
-    let warning = if client.describe_topic(topic).await?.compaction.is_none() {
-        format!("{topic} is not compacted, so the tombstone erases nothing; the key's events stay until they expire")
-    } else {
-        match client.delete_key(topic, tombstone.clone()).await {
-            Err(error) if error.code() == Some(ErrorCode::AuthorizationDenied) => format!(
-                "it is unknown whether the key is deleted: a Kafka producer may have put it in another partition, and \
-                 finding it needs the permission read:{topic}"
-            ),
-            deleted => return Ok((deleted?, None)),
-        }
-    };
+    if client.describe_topic(topic).await?.compaction.is_some() {
+        return Ok((client.delete_key(topic, tombstone).await?, None));
+    }
     let receipt = client.producer(topic, ProducerOptions::default()).await?.publish(tombstone).await?;
+    let warning =
+        format!("{topic} is not compacted, so the tombstone erases nothing; the key's events stay until they expire");
     Ok((vec![receipt], Some(warning)))
 }

@@ -157,6 +157,7 @@ impl Client {
     /// [`Error::Invalid`] for wrong options, or as [`Client::describe_topic`].
     pub async fn producer(&self, topic: &str, options: ProducerOptions) -> Result<Producer, Error> {
         let producer = self.session.producer(topic, options, false).await?;
+        let producer = producer.with_delete_misplaced(|| tombstones::delete_misplaced(self.session.clone(), topic));
         let session = self.session.clone();
         Ok(producer.with_store(Arc::new(move |topic, job| Box::pin(large_payload::store(session.clone(), topic, job)))))
     }

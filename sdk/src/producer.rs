@@ -180,7 +180,12 @@ impl From<SendError> for Error {
 pub struct Producer {
     inner: Arc<Inner>,
     store: Option<StorePayload>,
+    delete_misplaced: Option<DeleteMisplaced>,
 }
+
+/// Writes a tombstone to the partitions that have its key although the partitioner chooses another one. The client
+/// supplies it, because it reads the topic.
+pub(crate) type DeleteMisplaced = Arc<dyn Fn(NewEvent) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
 /// Moves the payload of a job for a topic to an artifact. The client supplies it, because artifacts use producers.
 pub(crate) type StorePayload =
@@ -193,6 +198,8 @@ struct Inner {
     is_jobs_topic: bool,
     is_compacted: bool,
     is_events_topic: bool,
+    /// Whether a tombstone in the partition that this producer chooses may miss its key.
+    may_miss_keys: bool,
 }
 
 impl Drop for Inner {
@@ -243,8 +250,13 @@ impl Producer {
         }
         let is_compacted = description.compaction.is_some();
         let is_events_topic = description.class == TopicClass::Events.name();
-        let inner = Inner { router, results, layouts, is_jobs_topic, is_compacted, is_events_topic };
-        Ok(Self { inner: Arc::new(inner), store: None })
+        let may_miss_keys = has_keys && description.may_have_misplaced_keys();
+        let inner = Inner { router, results, layouts, is_jobs_topic, is_compacted, is_events_topic, may_miss_keys };
+        Ok(Self { inner: Arc::new(inner), store: None, delete_misplaced: None })
+    }
+
+    pub(crate) fn with_delete_misplaced(self, create: impl FnOnce() -> DeleteMisplaced) -> Self {
+        Self { delete_misplaced: self.inner.may_miss_keys.then(create), ..self }
     }
 
     pub(crate) fn with_store(self, store: StorePayload) -> Self {
@@ -269,7 +281,8 @@ impl Producer {
 
     /// Queues an event, waiting only for buffer space. Await the [`Delivery`] to get the receipt.
     ///
-    /// On a queue with `large_payloads`, a payload above 1 MiB is first uploaded as an artifact.
+    /// On a queue with `large_payloads`, a payload above 1 MiB is first uploaded as an artifact. If Kafka producers may
+    /// put a key in any partition of a compacted topic, a tombstone first reads the topic and deletes its key there.
     ///
     /// The event is sent in the background and is lost if `main` returns first. Await the delivery, or call
     /// [`Producer::flush`] or [`Producer::close`] before exiting.
@@ -291,6 +304,14 @@ impl Producer {
             if let Some(parent) = Parent::current() {
                 *event = std::mem::take(event).parent(&parent);
             }
+        }
+        if let Some(delete_misplaced) = &self.delete_misplaced
+            && event.is_tombstone()
+            && !event.key.is_empty()
+            && !self.shared().buffer_space.is_closed()
+        {
+            let deleted = delete_misplaced(event.clone());
+            deleted.await?;
         }
         match event.payload.len() > PAYLOAD_SIZE_MAX {
             true => Box::pin(async { self.queue(&self.with_payload_stored(event.clone()).await?).await }).await,
