@@ -49,7 +49,8 @@ impl Client {
         }
         let mut receipts = Vec::new();
         for partition in partitions {
-            let producer = self.session.producer(topic, ProducerOptions { partition, ..Default::default() }, false).await?;
+            let producer =
+                self.session.producer(topic, ProducerOptions { partition, ..Default::default() }, false).await?;
             receipts.push(producer.publish(tombstone.clone()).await?);
         }
         Ok(receipts)
@@ -146,7 +147,8 @@ async fn read_to_end(
 
 fn explain_denial(mut error: Error) -> Error {
     if let Error::Server { code: ErrorCode::AuthorizationDenied, message, .. } = &mut error {
-        message.push_str("; a tombstone must find its key, which Kafka producers may put in any partition of this topic");
+        message
+            .push_str("; a tombstone must find its key, which Kafka producers may put in any partition of this topic");
     }
     error
 }

@@ -51,10 +51,20 @@ impl TenantPolicies {
         names.into_iter().filter_map(|name| self.policies.get(name).cloned()).collect()
     }
 
-    /// The enforcing bindings whose policies `binding` switches off if it is an override.
+    /// The bindings whose policies `binding` switches off if it is an override.
     fn wider<'a>(&'a self, binding: &'a PolicyBinding) -> impl Iterator<Item = &'a PolicyBinding> {
-        let wider = self.enforcing.values().filter(move |other| binding.is_narrower_than(other));
+        let wider = self.bindings().filter(move |other| binding.is_narrower_than(other));
         wider.filter(move |other| other.policies().any(|name| !binding.binds(name)))
+    }
+
+    /// The unconfirmed bindings that would switch off a policy of `new`, although they switch off none so far.
+    fn accidental_overrides<'a>(&'a self, new: &'a PolicyBinding) -> impl Iterator<Item = &'a PolicyBinding> {
+        self.bindings().filter(move |stored| {
+            stored.mode() == BindingMode::Unspecified
+                && stored.is_narrower_than(new)
+                && new.policies().any(|name| !stored.binds(name))
+                && self.wider(stored).next().is_none()
+        })
     }
 }
 
@@ -108,7 +118,7 @@ impl MetadataState {
         (!enforcing.is_empty() || !shadowing.is_empty()).then_some(BoundPolicies { enforcing, shadowing })
     }
 
-    /// One line for each binding of a tenant that switches off a wider one only because an earlier version stored it.
+    /// One line for each binding of a tenant that is an override only because an earlier version stored it.
     pub fn unconfirmed_overrides(&self, tenant: Option<&str>) -> Vec<String> {
         let mut lines = Vec::new();
         // No binding can be confirmed before that.
@@ -117,16 +127,18 @@ impl MetadataState {
         }
         let wanted = self.policies.by_tenant.iter().filter(|(name, _)| tenant.is_none_or(|tenant| tenant == **name));
         for (tenant, of_tenant) in wanted {
-            for binding in of_tenant.enforcing.values().filter(|binding| binding.mode() == BindingMode::Unspecified) {
+            for binding in of_tenant.bindings().filter(|binding| binding.mode() == BindingMode::Unspecified) {
+                let PolicyBinding { policy, pattern, .. } = binding;
                 let wider: Vec<_> = of_tenant.wider(binding).map(|wider| format!("'{}'", wider.pattern)).collect();
-                if !wider.is_empty() {
-                    let PolicyBinding { policy, pattern, .. } = binding;
-                    lines.push(format!(
-                        "in tenant {tenant}, the binding of {policy} to '{pattern}' overrides the policies on {}; run \
-                         `arqon overseer bind {policy} '{pattern}'` to apply them too, or add --override to confirm it",
-                        wider.join(", ")
-                    ));
-                }
+                let (problem, result) = match wider.is_empty() {
+                    true => ("is unconfirmed since the upgrade".to_owned(), "let wider policies apply too"),
+                    false => (format!("overrides the policies on {}", wider.join(", ")), "apply them too"),
+                };
+                let shadow = if binding.shadow { " --shadow" } else { "" };
+                lines.push(format!(
+                    "in tenant {tenant}, the binding of {policy} to '{pattern}' {problem}; run `arqon overseer bind \
+                     {policy} '{pattern}'{shadow}` to {result}, or add --override to confirm it as an exemption"
+                ));
             }
         }
         lines
@@ -146,7 +158,8 @@ impl MetadataState {
         let switches_off = match of_tenant.enforcing.get(&binding.pattern) {
             _ if binding.shadow => false,
             Some(stored) => !replace && stored.policy != binding.policy,
-            None => binding.mode() != BindingMode::Override && of_tenant.wider(&binding).next().is_some(),
+            None if binding.mode() == BindingMode::Override => false,
+            None => of_tenant.wider(&binding).chain(of_tenant.accidental_overrides(&binding)).next().is_some(),
         };
         if switches_off || !binding.later_policies.is_empty() {
             let message = format!("a topic cannot have several policies yet: {}", unfinished.message);
@@ -269,7 +282,12 @@ impl MetadataState {
                 );
                 return Err(invalid("pattern", message));
             }
+            // No administrator has exempted these patterns from anything, so the new policy applies to them.
+            let accidental: Vec<_> = of_tenant.accidental_overrides(&binding).filter(|_| is_stacked).cloned().collect();
             let bindings = of_tenant.bindings_mut(binding.shadow);
+            for narrower in accidental {
+                bindings.insert(narrower.pattern.clone(), PolicyBinding { mode: BindingMode::Add.into(), ..narrower });
+            }
             let stored = bindings.remove(&binding.pattern).filter(|_| append);
             bindings.insert(binding.pattern.clone(), appended(stored, &binding));
             Ok(())
@@ -517,12 +535,31 @@ mod tests {
         assert_eq!(enforcing(&state, "x"), "one");
         assert_eq!(
             (state.unconfirmed_overrides(Some("acme")).len(), state.unconfirmed_overrides(Some("b")).len()),
-            (2, 0)
+            (3, 0)
         );
+        bind(&mut state, "*", "all", false).unwrap();
+        assert_eq!(enforcing(&state, "x"), "one");
         bind(&mut state, "x", "one", false).unwrap();
         bind_override(&mut state, "y", "one");
         assert_eq!([enforcing(&state, "x"), enforcing(&state, "y")], ["all one", "one"]);
         assert!(state.unconfirmed_overrides(None).is_empty());
+    }
+
+    #[test]
+    fn a_stored_binding_that_hides_nothing_is_reported_and_does_not_hide_a_later_policy() {
+        let mut state = with_policies();
+        bind(&mut state, "nvm.*", "nvm", false).unwrap();
+        bind_override(&mut state, "nvm.artifacts", "one");
+        bind(&mut state, "x", "one", true).unwrap();
+        assert_eq!(bind(&mut state, "*", "all", false).unwrap_err().kind, ErrorKind::UpgradeUnfinished);
+        finish_upgrade(&mut state);
+        assert_eq!(state.unconfirmed_overrides(None).len(), 3);
+        bind(&mut state, "*", "all", false).unwrap();
+        assert_eq!([enforcing(&state, "nvm.jobs"), enforcing(&state, "nvm.artifacts")], ["all nvm", "one"]);
+        let lines = state.unconfirmed_overrides(None);
+        assert_eq!(lines.len(), 2);
+        assert!(lines[0].contains("'nvm.artifacts' overrides the policies on '*', 'nvm.*'"), "{lines:?}");
+        assert!(lines[1].contains("bind one 'x' --shadow`"), "{lines:?}");
     }
 
     #[test]
