@@ -6,6 +6,7 @@
 //!   compaction.rs        the records of compacted topics: keys and tombstones
 //!   compression.rs       codec names, and when a batch is compressed
 //!   embedded_control.rs  queue commands in a data entry, so that a job and its grant take one commit (ADR 57)
+//!   encoding.rs          the headers that say how to read a payload
 //!   headers.rs           the limits on headers and keys, and how Kafka's headers are stored
 //!   provenance.rs        headers in which an operator states where a job or result comes from
 //!   record.rs            one event inside a batch (written by clients)

@@ -1965,6 +1965,8 @@ pub struct DescribeJob {
     pub unfired_of: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "9")]
     pub pipeline: ::core::option::Option<PipelineQuery>,
+    #[prost(string, tag = "10")]
+    pub known_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelJob {
@@ -2019,6 +2021,8 @@ pub struct JobDescription {
     pub unfired: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "23")]
     pub pipelines: ::core::option::Option<PipelineList>,
+    #[prost(bool, tag = "24")]
+    pub is_id_known: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PipelineQuery {

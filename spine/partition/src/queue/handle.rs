@@ -410,6 +410,12 @@ impl QueueHandle {
                 ..Default::default()
             });
         }
+        if !request.known_id.is_empty() {
+            self.replica.confirm_leader().await?;
+            let id = arqon_proto::job_id_stamp(&request.known_id);
+            let is_id_known = self.replica.machine.lock().state.jobs().offset_of_id(&id).is_some();
+            return Ok(JobDescription { is_id_known, ..Default::default() });
+        }
         if !request.latest_runs_of.is_empty() {
             self.replica.confirm_leader().await?;
             let state = &self.replica.machine.lock().state;
