@@ -5,6 +5,7 @@
 //!              job_stamps.rs      job options and artifact references
 //!              lease_stamps.rs    lease tokens and outcomes of results
 //!              job_ids.rs         refuses reused job ids, and forgets old ones
+//!              json_digest.rs     compares their payloads if they are JSON
 //!              moved_keys.rs      refuses jobs whose key has moved to another partition
 //!              merged_results.rs  one entry for the results of several workers
 //!              failed_results.rs  counts failures by operator version
@@ -24,6 +25,7 @@ pub(super) mod failed_results;
 pub(super) mod job_ids;
 pub(super) mod job_stamps;
 pub(super) mod join_holds;
+mod json_digest;
 pub(super) mod lease_stamps;
 pub(super) mod merged_results;
 pub(super) mod moved_keys;

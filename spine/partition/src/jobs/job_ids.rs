@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    ARRAY_HEADERS, ArtifactName, Batch, DecodeError, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER,
+    ARRAY_HEADERS, ArtifactName, Batch, DTYPE_HEADER, DecodeError, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER,
     RecordRef, is_derived_id, is_sweep_id, limits, named_artifacts,
     provenance::{JobLink, PARENT_HEADER},
     records,
@@ -21,6 +21,7 @@ use ring::{
 use roaring::RoaringTreemap;
 use tokio::time::{sleep, timeout};
 
+use super::json_digest::json_digest;
 use crate::{Replica, term::Leading};
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,7 +55,7 @@ impl PayloadKey {
     }
 
     /// Covers the payload with its schema or array type, the content of attached artifacts, and a join's members. Where
-    /// they are stored does not count.
+    /// they are stored does not count, nor do the spacing and key order of JSON in the record.
     fn digest(&self, record: &RecordRef<'_>, id: &[u8]) -> u32 {
         let mut mac = hmac::Context::with_key(&self.0);
         mac.update(id);
@@ -69,7 +70,10 @@ impl PayloadKey {
                 mac.update(&payload.digest);
                 artifacts.retain(|artifact| *artifact != payload);
             }
-            None => mac.update(digest(&SHA256, record.payload).as_ref()),
+            None => match record.header(DTYPE_HEADER).map_or_else(|| json_digest(record.payload), |_| None) {
+                Some(json) => mac.update(&json.to_le_bytes()),
+                None => mac.update(digest(&SHA256, record.payload).as_ref()),
+            },
         }
         artifacts.sort_by_key(|artifact| artifact.digest);
         artifacts.iter().for_each(|artifact| mac.update(&artifact.digest));
