@@ -49,7 +49,8 @@ fn a_follow_up_runs_when_all_jobs_have_ended_however_they_ended() {
     let input = "one\n{\"error\": \"two\"}\nthree\n";
     assert_eq!(json_of(&cluster, &submit, input), json!({"jobs": 3, "follow_up": "b.jobs/0/0"}));
     assert_eq!(json_of(&cluster, &submit, input)["follow_up"], "b.jobs/0/0");
-    for (other, job) in [("one\n", "b.jobs/0/0"), ("other\n", "a.jobs/")] {
+    for (other, job) in [("one\n", "b.jobs/0/0"), (&*format!("{input}four\n"), "b.jobs/0/0"), ("1\n2\n3\n", "a.jobs/")]
+    {
         let error = fail(&mut cluster.arqon(&submit.split(' ').collect::<Vec<_>>()), other.as_bytes(), 1);
         assert!(error.contains(&format!("belongs to {job}")), "{error}");
     }

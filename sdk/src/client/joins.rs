@@ -1,5 +1,6 @@
 //! Fan-out and join: a set of jobs, and a follow-up job that runs when all of them have ended.
 
+mod repeat;
 mod versions;
 
 use std::{collections::VecDeque, fmt, time::Duration};
@@ -9,7 +10,7 @@ use arqon_proto::{
     RETRY_OF_HEADER, is_derived_id, limits,
 };
 
-use self::versions::Versions;
+use self::{repeat::has_known_id, versions::Versions};
 use super::Client;
 use crate::{
     consumer::{ConsumerOptions, offsets::From as Start},
@@ -55,7 +56,10 @@ pub struct JoinWriter {
     client: Client,
     producer: Producer,
     follow_up: (Producer, NewEvent),
+    follow_up_topic: String,
     id: Option<String>,
+    /// The added jobs, if the id is in use. They are not sent until the join is known to be the same.
+    held: Option<Vec<NewEvent>>,
     /// The digest of the members that have their own id or key, which the join's id alone does not deduplicate.
     own_members: Option<u128>,
     /// The acknowledged jobs, and their handles.
@@ -74,7 +78,7 @@ pub struct JoinWriter {
 
 impl fmt::Debug for JoinWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "JoinWriter({}, {} jobs)", self.joined.topic, self.jobs.len() + self.in_flight.len())
+        write!(f, "JoinWriter({}, {} jobs)", self.joined.topic, self.added_count())
     }
 }
 
@@ -143,11 +147,14 @@ impl Client {
         sample.checked(|_| ())?;
         let follow_up_producer = self.producer(&follow_up_topic, ProducerOptions::default()).await?;
         let job = follow_up_producer.with_payload_stored(job).await?;
+        let held = has_known_id(self, &follow_up_topic, &job).await?.then(Vec::new);
         Ok(JoinWriter {
             client: self.clone(),
             producer: self.producer(topic, ProducerOptions::default()).await?,
             follow_up: (follow_up_producer, VersionPin::current().apply(job)),
+            follow_up_topic,
             id,
+            held,
             own_members: None,
             joined,
             jobs: Vec::new(),
@@ -196,7 +203,8 @@ impl Client {
 }
 
 impl JoinWriter {
-    /// Sends a job without waiting for its acknowledgement.
+    /// Sends a job without waiting for its acknowledgement. If the join's id is in use, keeps it in memory until
+    /// [`Self::finish`] has compared the joins.
     ///
     /// # Errors
     /// This job is invalid or exceeds the limit of 200,000, or an earlier one was not stored. All later calls then fail.
@@ -205,8 +213,12 @@ impl JoinWriter {
         self.try_add(job).await.inspect_err(|error| self.failed = Some(error.clone()))
     }
 
+    fn added_count(&self) -> usize {
+        self.held.as_ref().map_or(self.jobs.len() + self.in_flight.len(), Vec::len)
+    }
+
     async fn try_add(&mut self, mut job: NewEvent) -> Result<(), Error> {
-        let index = self.jobs.len() + self.in_flight.len();
+        let index = self.added_count();
         if index == limits::JOINED_COUNT_MAX {
             return Err(Error::invalid("jobs", format!("of one join are limited to {index}")));
         }
@@ -221,10 +233,19 @@ impl JoinWriter {
                 job = job.job_id(default_id);
             }
         }
+        job = VersionPin::current().apply(job);
+        match &mut self.held {
+            Some(held) => held.push(job),
+            None => self.send(job).await?,
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, mut job: NewEvent) -> Result<(), Error> {
+        let index = self.added_count();
         if self.in_flight.len() == IN_FLIGHT_COUNT_MAX || (index == 1 && self.may_resume) {
             self.await_oldest().await?;
         }
-        job = VersionPin::current().apply(job);
         if index == 0 {
             self.pin = self.member_versions.choose(&job, &self.follow_up.1, &self.follow_up_versions);
         }
@@ -232,6 +253,13 @@ impl JoinWriter {
         // Otherwise the producer would replace the join's pin with the caller's.
         let delivery = VersionPin::default().run(self.producer.send(job)).await?;
         self.in_flight.push_back(delivery);
+        Ok(())
+    }
+
+    async fn await_all(&mut self) -> Result<(), Error> {
+        while !self.in_flight.is_empty() {
+            self.await_oldest().await?;
+        }
         Ok(())
     }
 
@@ -280,35 +308,51 @@ impl JoinWriter {
     /// As [`Self::finish`].
     pub async fn finish_or_find(mut self) -> Result<(Join, bool), Error> {
         self.failed.take().map_or(Ok(()), Err)?;
-        while !self.in_flight.is_empty() {
-            self.await_oldest().await?;
+        if let Some(held) = self.held.take() {
+            // The id may have expired while the jobs were added.
+            if has_known_id(&self.client, &self.follow_up_topic, &self.follow_up.1).await? {
+                return Ok((Box::pin(self.repeat(held)).await?, true));
+            }
+            for job in held {
+                self.send(job).await?;
+            }
         }
-        let (producer, mut job) = self.follow_up;
-        job.headers.extend(self.joined.to_headers());
+        self.await_all().await?;
+        let job = self.follow_up_versions.pin(&self.pin, self.follow_up_after(&self.joined));
+        let receipt = VersionPin::default().run(self.follow_up.0.publish(job)).await?;
+        let follow_up = self.client.job(&receipt);
+        if receipt.is_duplicate() {
+            earlier_members(&self.client, &follow_up, self.jobs.len()).await?;
+        }
+        Ok((Join { jobs: self.jobs, follow_up }, receipt.is_duplicate()))
+    }
+
+    fn follow_up_after(&self, joined: &JoinedJobs) -> NewEvent {
+        let mut job = self.follow_up.1.clone();
+        job.headers.extend(joined.to_headers());
         if let Some(digest) = self.own_members
             && id_of(&job).is_some_and(|id| !is_derived_id(id))
             && header_of(&job, MEMBERS_HEADER).is_none()
         {
             job = job.header(MEMBERS_HEADER, format!("{digest:032x}"));
         }
-        let job = self.follow_up_versions.pin(&self.pin, job);
-        let receipt = VersionPin::default().run(producer.publish(job)).await?;
-        let follow_up = self.client.job(&receipt);
-        if receipt.is_duplicate()
-            && let Some(stored) = stored_event(&self.client, &follow_up).await
-            && let Ok(Some(earlier)) = stored.joined_jobs()
-            && earlier.jobs.len() != self.jobs.len()
-        {
-            let id = self.id.unwrap_or_default();
-            let earlier = earlier.jobs.len();
-            let count = self.jobs.len();
-            let reason = format!(
-                "{id:?} already names a join of {earlier} jobs, whose follow-up does not wait for these {count}; use another id"
-            );
-            return Err(Error::invalid("join id", reason));
-        }
-        Ok((Join { jobs: self.jobs, follow_up }, receipt.is_duplicate()))
+        job
     }
+}
+
+/// The jobs of the earlier join with this id, if its follow-up can be read. Fails unless there are `count`.
+async fn earlier_members(client: &Client, follow_up: &JobHandle, count: usize) -> Result<Option<JoinedJobs>, Error> {
+    let Some(stored) = stored_event(client, follow_up).await else { return Ok(None) };
+    let Ok(Some(earlier)) = stored.joined_jobs() else { return Ok(None) };
+    if earlier.jobs.len() != count {
+        let id = stored.job_id().unwrap_or_default();
+        let earlier = earlier.jobs.len();
+        let reason = format!(
+            "{id:?} already names a join of {earlier} jobs, whose follow-up does not wait for these {count}; use another id"
+        );
+        return Err(Error::invalid("join id", reason));
+    }
+    Ok(Some(earlier))
 }
 
 /// A job as it was stored, if it is still retained and the client may read it.

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    ARRAY_HEADERS, ArtifactName, Batch, DTYPE_HEADER, DecodeError, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER,
-    RecordRef, is_derived_id, is_sweep_id, limits, named_artifacts,
+    ARRAY_HEADERS, ArtifactName, Batch, DTYPE_HEADER, DecodeError, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER,
+    MEMBERS_HEADER, RecordRef, is_derived_id, is_sweep_id, limits, named_artifacts,
     provenance::{JobLink, PARENT_HEADER},
     records,
     wire::{self, JobStamp},
