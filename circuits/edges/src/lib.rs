@@ -9,5 +9,5 @@ mod rule;
 mod source;
 
 pub use job_options::JobOptions;
-pub use rule::{LANGUAGE, Rule, Transformed};
+pub use rule::{FAILED_EDGE_HEADER, FAILED_REASON_HEADER, LANGUAGE, Rule, Transformed};
 pub use source::SourceEvent;

@@ -20,9 +20,10 @@ use crate::{job_options::JobOptions, source::SourceEvent};
 pub const LANGUAGE: u32 = 3;
 /// Events without a key move to the next partition after this many source offsets.
 const ROUND_ROBIN_LENGTH: u64 = 16;
-/// Headers of an event on which an expression has failed.
-const FAILED_EDGE_HEADER: &str = "arqonbus-failed-edge";
-const FAILED_REASON_HEADER: &str = "arqonbus-failed-reason";
+/// The header of a failed event that names its circuit and edge.
+pub const FAILED_EDGE_HEADER: &str = "arqonbus-failed-edge";
+/// The header of a failed event that says why it failed.
+pub const FAILED_REASON_HEADER: &str = "arqonbus-failed-reason";
 
 /// A compiled edge definition.
 pub struct Rule {

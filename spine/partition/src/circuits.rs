@@ -10,9 +10,11 @@
 //!   gate.rs    keeps key order when the source gets more partitions
 //!   source.rs  the input of `arqon-edges`, which transforms one event deterministically
 //!   outlet.rs  ordered in-flight batches for one target partition
+//!   blocked.rs references to the events whose outputs the target has refused
 //!   sink.rs    writes each output exactly once
 //! ```
 
+mod blocked;
 mod edge;
 mod gate;
 mod outlet;

@@ -167,7 +167,7 @@ async fn blocked_events_are_not_written_but_the_rest_of_their_batch_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_circuit_skips_blocked_events_and_a_shadow_policy_changes_nothing() {
+async fn a_circuit_reports_blocked_events_and_a_shadow_policy_changes_nothing() {
     let cluster = cluster_with_evaluator().await;
     for topic in ["from", "to"] {
         cluster.create(0, topic, 1).await.unwrap();
@@ -188,6 +188,7 @@ async fn a_circuit_skips_blocked_events_and_a_shadow_policy_changes_nothing() {
         .await;
     assert_eq!(payloads(&client, "to").await, ["one", "two"]);
     assert_eq!(payloads(&client, "from").await, ["bad", "one", "bad", "two"]);
+    assert_eq!(payloads(&client, "copies.failed").await, [r#"{"event":"from/0/0"}"#, r#"{"event":"from/0/2"}"#]);
     until("the shadow policy's verdict is published", async || {
         payloads(&client, "overseer.verdicts").await.iter().any(|entry| entry.contains("\"shadow\":true"))
     })

@@ -293,6 +293,17 @@ impl Edge {
         }
     }
 
+    /// Hands out the references to refused outputs that are due, each batch with its outlet, its number and its topic.
+    pub(super) fn send_references(&mut self, now: Instant, mut send: impl FnMut((OutletKey, u64), &str, Batch)) {
+        let failed = self.rules.last().and_then(|(_, rule)| rule.definition.failed.as_ref());
+        let Some(failed) = failed.filter(|_| !self.is_over()) else { return };
+        for (outlet_key, outlet) in &mut self.outlets {
+            if let Some((number, batch)) = outlet.next_references(&self.stamp, now) {
+                send((*outlet_key, number), &failed.topic, batch);
+            }
+        }
+    }
+
     /// Handles the response to a batch. Returns `false` if the edge must restart.
     pub(super) fn on_response(
         &mut self,

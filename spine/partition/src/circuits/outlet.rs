@@ -3,6 +3,9 @@
 //! Each batch names its predecessor, so the target rejects one that arrives out of order. A successful response also
 //! acknowledges all earlier batches. After any other response the remaining outputs are resent, and the target
 //! deduplicates them.
+//!
+//! After the target has refused some outputs, nothing is sent until the references to their events are stored. Otherwise
+//! the next leader could skip those events, because the target has later outputs.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -18,6 +21,7 @@ use bytes::BytesMut;
 use prost::Message;
 use tokio::time::Instant;
 
+use super::blocked::{Blocked, references};
 use crate::Derived;
 
 /// Limits for one batch.
@@ -71,6 +75,10 @@ pub(super) struct Outlet {
     waiting_size: usize,
     /// In-flight batches, in order. They cover the first outputs in `waiting`.
     sent: VecDeque<Sent>,
+    /// The refused outputs whose references are not stored yet, in order.
+    blocked: Vec<Blocked>,
+    /// The number of the in-flight batch with those references.
+    sent_references: Option<u64>,
     next_number: u64,
     retry_at: Option<Instant>,
     retry_delay: Duration,
@@ -91,6 +99,8 @@ impl Outlet {
             waiting: VecDeque::new(),
             waiting_size: 0,
             sent: VecDeque::new(),
+            blocked: Vec::new(),
+            sent_references: None,
             next_number: 0,
             retry_at: None,
             retry_delay: RETRY_MIN,
@@ -114,19 +124,21 @@ impl Outlet {
         (self.waiting.len(), self.waiting_size)
     }
 
-    /// Source offset of the first output not yet written to this partition.
+    /// Source offset of the first output not yet written to this partition, or reported as refused.
     pub(super) fn first_offset(&self) -> Option<u64> {
-        self.waiting.front().map(|output| output.offset)
+        let waiting = self.waiting.front().map(|output| output.offset);
+        waiting.into_iter().chain(self.blocked.first().map(|blocked| blocked.offset)).min()
     }
 
     /// Why the outlet is stalled, if it is.
     pub(super) fn problem(&self) -> Option<String> {
         let name = || format!("{}/{}", self.target.topic, self.partition);
-        self.problem.as_ref().map(|problem| format!("cannot write to {}: {problem}", name()))
+        let action = if self.blocked.is_empty() { "write to" } else { "report the outputs refused by" };
+        self.problem.as_ref().map(|problem| format!("cannot {action} {}: {problem}", name()))
     }
 
     pub(super) fn retry_at(&self) -> Option<Instant> {
-        self.retry_at.filter(|_| self.sent_count() < self.waiting.len())
+        self.retry_at.filter(|_| self.sent_count() < self.waiting.len() || !self.blocked.is_empty())
     }
 
     fn sent_count(&self) -> usize {
@@ -140,7 +152,7 @@ impl Outlet {
     /// Whether the buffered outputs should be sent now.
     fn is_due(&self, sent_count: usize) -> bool {
         let rest = self.waiting.len() - sent_count;
-        if rest == 0 || self.retry_at.is_some() {
+        if rest == 0 || self.retry_at.is_some() || !self.blocked.is_empty() {
             return false;
         }
         let is_full = rest >= BATCH_COUNT_MAX || self.unsent_size() >= BATCH_SIZE_MAX;
@@ -200,8 +212,28 @@ impl Outlet {
         Some((number, before, batch))
     }
 
+    /// The batch for the topic of failed events, and its number, if one is due.
+    pub(super) fn next_references(&mut self, source: &StampSource, now: Instant) -> Option<(u64, Batch)> {
+        self.retry_at = self.retry_at.filter(|at| *at > now);
+        if self.blocked.is_empty() || self.sent_references.is_some() || self.retry_at.is_some() {
+            return None;
+        }
+        let number = self.next_number;
+        self.next_number += 1;
+        self.sent_references = Some(number);
+        Some((number, references(source, &self.target.topic, &self.blocked)))
+    }
+
     /// Handles the response to a batch.
     pub(super) fn on_response(&mut self, number: u64, response: Result<Derived, Error>, now: Instant) -> Next {
+        if self.sent_references.take_if(|sent| *sent == number).is_some() {
+            if let Err(cause) = response {
+                return self.back_off(cause, now);
+            }
+            self.blocked.clear();
+            (self.retry_delay, self.problem) = (RETRY_MIN, None);
+            return Next::Continue;
+        }
         // Ignore responses to batches that have since been resent.
         let Some(index) = self.sent.iter().position(|sent| sent.number == number) else { return Next::Continue };
         if matches!(response, Ok(Derived::Written(_))) {
@@ -211,34 +243,36 @@ impl Outlet {
         }
         // The batches sent after it will be rejected too.
         self.sent.truncate(index);
-        let cause = match response {
+        match response {
             // This one was rejected because an earlier batch is late or failed. That batch's response has the cause.
             Ok(Derived::Rejected(OutOfSequence::Lost(_))) | Err(_) if index > 0 => {
                 self.retry_at = Some(now + RETRY_MIN);
-                return Next::Continue;
+                Next::Continue
             }
             Ok(Derived::Rejected(OutOfSequence::Known(next))) => {
                 self.sent.clear();
-                return self.acknowledge_to(next);
+                self.acknowledge_to(next)
             }
-            Ok(Derived::Rejected(OutOfSequence::Lost(_))) => return Next::Restart,
-            Ok(Derived::Rejected(OutOfSequence::Closed)) => return Next::End,
+            Ok(Derived::Rejected(OutOfSequence::Lost(_))) => Next::Restart,
+            Ok(Derived::Rejected(OutOfSequence::Closed)) => Next::End,
             Ok(Derived::Rejected(OutOfSequence::Differs(next))) => {
                 let topic = &self.target.topic;
                 let partition = self.partition;
-                return Next::Stop(format!(
+                Next::Stop(format!(
                     "{topic}/{partition} has an event made of offset {}, of which none is made now",
                     next.saturating_sub(1)
-                ));
+                ))
             }
-            Ok(Derived::Written(_)) => return Next::Continue,
-            // Blocked outputs are reported in the verdicts. Continue with the rest.
+            Ok(Derived::Written(_)) => Next::Continue,
             Err(cause) if !cause.blocked().is_empty() => {
                 self.drop_blocked(cause.blocked());
-                return Next::Continue;
+                Next::Continue
             }
-            Err(cause) => cause,
-        };
+            Err(cause) => self.back_off(cause, now),
+        }
+    }
+
+    fn back_off(&mut self, cause: Error, now: Instant) -> Next {
         let is_election = matches!(cause.kind, ErrorKind::NotLeader(_) | ErrorKind::UnknownOutcome);
         self.retry_at = Some(now + self.retry_delay.min(if is_election { ELECTION_RETRY_MAX } else { RETRY_MAX }));
         // Do not report short outages such as a leader change.
@@ -249,14 +283,16 @@ impl Outlet {
         Next::Continue
     }
 
-    /// Drops the outputs in the first batch that a policy blocked.
+    /// Replaces the outputs in the first batch that the target refused by references.
     fn drop_blocked(&mut self, blocked: &[wire::BlockedRecord]) {
         for blocked in blocked.iter().rev() {
             if let Some(output) = self.waiting.remove(blocked.record as usize) {
                 self.waiting_size -= output.record.encoded_size();
                 self.blocked_count += 1;
+                self.blocked.push(Blocked::new(output.offset, &output.record, blocked));
             }
         }
+        self.blocked.reverse();
     }
 
     fn acknowledge_to(&mut self, next: u64) -> Next {
@@ -354,15 +390,25 @@ mod tests {
     }
 
     #[test]
-    fn blocked_outputs_are_dropped_and_the_rest_is_resent() {
+    fn the_rest_is_resent_once_the_references_to_blocked_outputs_are_stored() {
         let mut outlet = outlet(&[5, 7, 9]);
         send(&mut outlet);
         push(&mut outlet, 11);
         let blocked = [0, 2].map(|record| wire::BlockedRecord { record, ..Default::default() }).to_vec();
         let cause = Err(error(ErrorKind::Blocked(blocked), ""));
         assert_eq!((outlet.on_response(0, cause, Instant::now()), outlet.blocked_count), (Next::Continue, 2));
+        let references = |outlet: &mut Outlet| {
+            let batch = outlet.next_references(&StampSource::default(), Instant::now() + RETRY_MAX);
+            batch.map(|(number, batch)| (number, batch.header.record_count))
+        };
+        assert_eq!((references(&mut outlet), references(&mut outlet)), (Some((1, 2)), None));
+        outlet.on_response(1, Err(error(ErrorKind::Overloaded, "")), Instant::now());
+        assert!(outlet.retry_at().is_some());
+        assert_eq!(references(&mut outlet), Some((2, 2)));
+        assert_eq!((outlet.first_offset(), send(&mut outlet)), (Some(5), None));
+        outlet.on_response(2, WRITTEN, Instant::now());
         assert_eq!((outlet.first_offset(), outlet.load().0), (Some(7), 2));
-        assert_eq!(send(&mut outlet), Some((1, Predecessor { previous: 3, is_first: true }, 2)));
+        assert_eq!(send(&mut outlet), Some((3, Predecessor { previous: 3, is_first: true }, 2)));
     }
 
     #[test]

@@ -324,6 +324,13 @@ impl Runner {
                 let batch_id = (*id, run, batch_of);
                 self.sent.push(Box::pin(async move { (batch_id, sent.await) }));
             });
+            edge.send_references(now, |batch_of, topic, batch| {
+                let request = wire::Produce { topic: topic.to_owned(), ..Default::default() };
+                let sent = services.produce_routed(tenant.clone(), request, batch);
+                let written = |produced: wire::Produced| Derived::Written(Offset(produced.base_offset));
+                let batch_id = (*id, run, batch_of);
+                self.sent.push(Box::pin(async move { (batch_id, sent.await.map(written)) }));
+            });
         }
     }
 
