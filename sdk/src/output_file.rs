@@ -32,7 +32,7 @@ impl OutputFile {
         Self::open(path, &random_suffix(), false)
     }
 
-    /// As [`Self::create`], for secrets: the mode is 600 if the file is new, or was open to all users.
+    /// As [`Self::create`], for secrets and payloads: the mode is 600 if the file is new, or was open to all users.
     ///
     /// # Errors
     /// As [`Self::create`].

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use arqon_admin::Progress;
 use arqon_compare::{Decision, PathStatus, ReasonKind, html, junit, markdown, terminal};
 use arqon_replay::Diff;
+use arqon_sdk::OutputFile;
 use serde_json::{Value, json};
 
 use crate::files::file_failed;
@@ -84,5 +85,6 @@ pub(super) fn add_warning(diff: &mut Diff, warning: String) {
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-    created.and_then(|()| fs::write(path, text)).map_err(|error| file_failed(path, &error))
+    let file = created.and_then(|()| OutputFile::create_private(path));
+    file.and_then(|file| file.commit_with(text.as_bytes())).map_err(|error| file_failed(path, &error))
 }

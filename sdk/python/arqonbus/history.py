@@ -127,8 +127,9 @@ class History:
         return frame.sort_values(["partition", "offset"], ignore_index=True)
 
     def to_parquet(self, file: str | os.PathLike[str]) -> None:
-        """Writes all rows, one batch at a time. The file is replaced only when that is complete."""
+        """Writes all rows to a file that only its owner can read. It is replaced only when that is complete."""
         partial = Path(f"{os.fspath(file)}.{uuid4().hex[:8]}.partial")
+        partial.touch(0o600, exist_ok=False)
         try:
             with importlib.import_module("pyarrow.parquet").ParquetWriter(partial, self.schema) as writer:
                 for batch in self:

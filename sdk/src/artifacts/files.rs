@@ -82,7 +82,7 @@ pub(crate) async fn download(
 ) -> Result<(), Error> {
     let path = file.to_owned();
     let mut size = 0;
-    let mut output = blocking(file, move || OutputFile::create(&path)).await?;
+    let mut output = blocking(file, move || OutputFile::create_private(&path)).await?;
     while let Some(bytes) = reader.next().await? {
         size += bytes.len() as u64;
         output = blocking(file, move || output.write_all(&bytes).map(|()| output)).await?;
