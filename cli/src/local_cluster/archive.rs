@@ -17,8 +17,10 @@ impl Layout {
         (1..=self.node_count).map(|node| self.data.join(format!("node-{node}.toml")))
     }
 
+    /// Whether any node has data. Logs are no evidence: they may be deleted, and `arqon node` writes none.
     fn has_run(&self) -> bool {
-        self.log("node-1").exists()
+        let has_data = |node| fs::read_dir(self.data.join(format!("node-{node}"))).is_ok_and(|mut it| it.next().is_some());
+        (1..=self.node_count).any(has_data)
     }
 
     /// Gives the nodes the archive at `url` and the key in `key_file`, unless they have them.
