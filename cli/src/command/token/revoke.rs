@@ -17,7 +17,8 @@ pub enum TokenCommand {
         arqon token revoke --subject ada --before '2 hours ago'\n\n\
         A token's ID is its jti claim, which `arqon token --json` prints. Tenant administrators (--role\n\
         admin) can revoke their own tenant's tokens. The admin:cluster permission allows revoking tokens of\n\
-        any tenant.")]
+        any tenant.\n\n\
+        Exits with 0 only if every node has confirmed the revocation.")]
     Revoke(RevokeArgs),
     /// List revoked tokens that have not expired
     #[command(after_help = "Example: arqon token revoked")]
@@ -128,14 +129,29 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     if args.common.json {
         let mut document = document(&revocation);
         document["warning"] = warning.into();
-        document["unconfirmed_nodes"] = unconfirmed_nodes.into();
-        return output::json(&document);
+        document["unconfirmed_nodes"] = unconfirmed_nodes.clone().into();
+        output::json(&document)?;
+        return check_confirmed(&unconfirmed_nodes);
     }
+    check_confirmed(&unconfirmed_nodes)?;
     let issued = match args.selector.subject {
         Some(_) => format!(" issued up to {}", format_time(revocation.before * 1_000)),
         None => String::new(),
     };
     output::line(format_args!("revoked {description}{issued}, in tenant {}", revocation.tenant))
+}
+
+/// A node that is cut off from the others still serves reads, and cannot be told from one that is down.
+fn check_confirmed(unconfirmed_nodes: &[u64]) -> Result<(), Failure> {
+    if unconfirmed_nodes.is_empty() {
+        return Ok(());
+    }
+    let nodes: Vec<_> = unconfirmed_nodes.iter().map(|node| format!("node {node}")).collect();
+    Err(Failure::failed(format!(
+        "the revocation is stored, but {} may accept the token until in contact with the other nodes; keep clients away \
+         from there, or restore the contact and repeat the command",
+        nodes.join(" and ")
+    )))
 }
 
 async fn restore(args: RestoreArgs) -> Result<(), Failure> {
