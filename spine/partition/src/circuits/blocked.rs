@@ -5,7 +5,7 @@
 use arqon_edges::{FAILED_EDGE_HEADER, FAILED_REASON_HEADER};
 use arqon_proto::{
     Batch, BatchBuilder, Compression, EventType, Record,
-    wire::{BlockedRecord, StampSource},
+    wire::{BlockedRecord, ErrorCode, StampSource},
 };
 
 const REFERENCE_SCHEMA: &str = "arqonbus.refused.v1";
@@ -23,10 +23,10 @@ pub(super) struct Blocked {
 
 impl Blocked {
     pub(super) fn new(offset: u64, output: &Record, refusal: &BlockedRecord) -> Self {
-        let reason = match (refusal.code, refusal.quarantined) {
-            (0, true) => "a policy quarantined the output; see overseer.quarantine",
-            (0, false) => "a policy blocked the output; see overseer.verdicts",
-            _ => "the output does not match the topic's schemas",
+        let reason = match (refusal.code(), refusal.quarantined) {
+            (_, true) => "the output was quarantined; see overseer.quarantine",
+            (ErrorCode::Unspecified, false) => "a policy blocked the output; see overseer.verdicts",
+            _ => "the output's job id was refused",
         };
         Self { offset, id: output.id, reason }
     }
