@@ -18,6 +18,7 @@ mod directory;
 mod document;
 mod export;
 mod objects;
+mod pauses;
 mod plan;
 mod preview;
 mod read;

@@ -41,6 +41,8 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "artifacts_of",
             "budget",
             "queue",
+            "start_paused",
+            "start_paused_groups",
             "schedules",
             "schemas",
             "kafka",

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use arqon_proto::{unpack_module, wire};
+use arqon_proto::{TopicClass, unpack_module, wire};
 use ring::digest::{SHA256, digest};
 
-use super::objects::{Id, Kind, Objects, RETENTION_MS_DEFAULT, Topic, local_retention, retention};
+use super::objects::{Id, Kind, Objects, RETENTION_MS_DEFAULT, Topic, is, local_retention, retention};
 use super::tenant::Tenant;
-use super::{schedule, write};
+use super::{pauses, schedule, write};
 use crate::circuit::source::SIZE_MAX;
 use crate::{Connector, Control, Error, Progress, ProgressFn};
 
@@ -110,7 +110,11 @@ async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result
                     topic.config.replication = 0;
                 }
                 let schemas = schemas(&topic, &mut contents);
-                (format!("topics/{stem}"), manifest(write::topic(&topic)) + &schemas + &schedules(tenant, name)?)
+                let mut fields = write::topic(&topic);
+                if is(&topic.config, TopicClass::Jobs) {
+                    fields.extend(pauses::fields(&pauses::current(control, name).await?));
+                }
+                (format!("topics/{stem}"), manifest(fields) + &schemas + &schedules(tenant, name)?)
             }
             Kind::Schedule => continue,
             Kind::Circuit => (format!("circuits/{stem}"), write::circuit_manifest(&objects.circuits[name])),

@@ -92,6 +92,8 @@ pub struct Objects {
     pub policies: BTreeMap<String, wire::PolicyState>,
     pub bindings: BTreeMap<Id, wire::PolicyBinding>,
     pub topics: BTreeMap<String, Topic>,
+    /// Only in files: the groups that start paused, by queue. An empty name means all.
+    pub paused_groups: BTreeMap<String, BTreeSet<String>>,
     pub circuits: BTreeMap<String, wire::Circuit>,
     /// By `TYPE@VERSION`.
     pub operators: BTreeMap<String, wire::OperatorVersion>,

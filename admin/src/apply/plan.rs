@@ -17,6 +17,7 @@ use super::read::Files;
 use super::step::{Action, Step, Verb};
 use super::tenant::Tenant;
 use super::write;
+use crate::circuit::manifest::START_PAUSED_KEY;
 use crate::circuit::plan::changes;
 use crate::{Connector, Control, Deletions, Error, counted};
 
@@ -210,7 +211,7 @@ fn check_access(files: &Files, tenant: &Tenant) -> Result<(), Error> {
 
 /// The part of the cluster's metadata that changes to the tenant depend on.
 pub(super) fn metadata(tenant: &Tenant) -> wire::MetadataState {
-    let Objects { quota, policies, bindings, topics, circuits, operators } = tenant.objects.clone();
+    let Objects { quota, policies, bindings, topics, circuits, operators, paused_groups: _ } = tenant.objects.clone();
     let name = || tenant.name.clone();
     let topics = topics.into_values().zip(1..).map(|(topic, topic_id)| wire::TopicState {
         topic_id,
@@ -349,14 +350,18 @@ impl Planner<'_> {
             if changes(&edges_before, &edges).is_empty() {
                 continue;
             }
+            let is_new = |name: &&String| edges_before.iter().all(|edge| edge.name != **name);
+            let start_paused: Vec<String> = circuit.paused.iter().filter(is_new).cloned().collect();
+            let after = write::present([(START_PAUSED_KEY, write::non_empty(&start_paused.join(", ")))]);
             let action = Action::ApplyCircuit(wire::ApplyCircuitRequest {
                 name: name.clone(),
                 edges,
+                start_paused,
                 // A change that another client makes meanwhile is not overwritten.
                 expected_revision: Some(current.map_or(0, |current| current.revision)),
                 ..Default::default()
             });
-            let step = Step::new(Id::new(Kind::Circuit, name), action, current.map(|_| Vec::new()), Vec::new());
+            let step = Step::new(Id::new(Kind::Circuit, name), action, current.map(|_| Vec::new()), after);
             self.push(Step { edges_before, ..step })?;
         }
         Ok(())

@@ -62,7 +62,10 @@ impl Files {
         }
         match document.kind {
             Kind::Quota => objects.quota = Some(quota(&document)?),
-            Kind::Topic => drop(objects.topics.insert(name()?, topic(&document, directory)?)),
+            Kind::Topic => {
+                objects.topics.insert(name()?, topic(&document, directory)?);
+                objects.paused_groups.insert(name()?, super::pauses::read(&document)?);
+            }
             // Its topic has read it.
             Kind::Schedule => {}
             Kind::Policy => drop(objects.policies.insert(name()?, policy(&document, directory)?)),
@@ -74,9 +77,9 @@ impl Files {
             }
             Kind::Circuit => {
                 circuit = manifest::parse(&document.source)?.pop();
-                if let Some(DeclaredCircuit { name, edges, .. }) = circuit.clone() {
+                if let Some(DeclaredCircuit { name, edges, start_paused: paused, .. }) = circuit.clone() {
                     id.name.clone_from(&name);
-                    objects.circuits.insert(name.clone(), wire::Circuit { name, edges, ..Default::default() });
+                    objects.circuits.insert(name.clone(), wire::Circuit { name, edges, paused, ..Default::default() });
                 }
             }
         }
@@ -122,6 +125,7 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
     let is_jobs = class == TopicClass::Jobs;
     if let Some(key) = ["attempts_max", "unworked_jobs", "results", "queue", "schedules"]
         .into_iter()
+        .chain(super::pauses::KEYS)
         .find(|key| !is_jobs && document.has(key))
     {
         let problem = format!("{key} only applies to jobs topics; remove it, or name the topic {name}.jobs");

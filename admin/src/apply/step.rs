@@ -127,6 +127,7 @@ macro_rules! actions {
             ApplyCircuit(wire::ApplyCircuitRequest),
             ChangeBudget(wire::ChangeBudget),
             ConfigureQueue(wire::ConfigureQueue),
+            PauseQueue(wire::PauseQueueRequest),
             /// `from` is the topic that has the schedule now, or else `topic`.
             SetSchedule { name: String, topic: String, from: String, schedule: Schedule },
             DeleteSchedule { name: String, topic: String },
@@ -140,6 +141,7 @@ macro_rules! actions {
                     Self::ApplyCircuit(request) => circuit_needs(request),
                     Self::ChangeBudget(request) => vec![request.need()],
                     Self::ConfigureQueue(request) => vec![request.need()],
+                    Self::PauseQueue(request) => vec![request.need()],
                     Self::SetSchedule { topic, from, .. } => {
                         vec![Need::Topic(Admin, topic), Need::Topic(Publish, topic), Need::Topic(Admin, from)]
                     }
@@ -165,6 +167,12 @@ macro_rules! actions {
                     }
                     Self::ConfigureQueue(wire::ConfigureQueue { topic, change, .. }) => {
                         connect.client().await?.configure_queue(&topic, change.unwrap_or_default()).await?;
+                    }
+                    Self::PauseQueue(request) => {
+                        // The queue may be new.
+                        super::tenant::leaders(control, &request.topic).await?;
+                        let request = control.request(request);
+                        control.client().pause_queue(request).await?;
                     }
                     Self::SetSchedule { name, topic, from, mut schedule } => {
                         let client = connect.client().await?;
@@ -213,7 +221,7 @@ impl Action {
     pub fn command(&self, tenant: &str, empty: bool) -> Option<Command> {
         let tenant = tenant.to_owned();
         Some(match self.clone() {
-            Self::ChangeBudget(_) => return None,
+            Self::ChangeBudget(_) | Self::PauseQueue(_) => return None,
             Self::ConfigureQueue(wire::ConfigureQueue { topic: name, change: queue, .. }) => {
                 Command::AlterTopic(wire::AlterTopicCommand { tenant, name, queue, ..Default::default() })
             }
@@ -278,8 +286,14 @@ impl Action {
             Self::DeleteTopic(request) => {
                 Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0, group: 0 })
             }
-            Self::ApplyCircuit(wire::ApplyCircuitRequest { name, edges, .. }) => {
-                Command::ApplyCircuit(wire::ApplyCircuitCommand { tenant, name, edges, ..Default::default() })
+            Self::ApplyCircuit(wire::ApplyCircuitRequest { name, edges, start_paused, .. }) => {
+                Command::ApplyCircuit(wire::ApplyCircuitCommand {
+                    tenant,
+                    name,
+                    edges,
+                    start_paused,
+                    ..Default::default()
+                })
             }
             Self::DeleteCircuit(request) => {
                 Command::DeleteCircuit(wire::DeleteCircuitCommand { tenant, name: request.name, circuit_id: 0 })

@@ -7,7 +7,7 @@ use arqon_proto::lifecycle::percent;
 use arqon_proto::{QuotaKind, TopicClass, kafka, results_topic_of, wire};
 
 use super::objects::{Kind, Topic, is, quota_key};
-use crate::circuit::manifest::{API_VERSION, LIST_KEY};
+use crate::circuit::manifest::{API_VERSION, LIST_KEY, START_PAUSED_KEY};
 use crate::quantity::{MICRO, UNLIMITED, format_rate};
 use crate::time::format_duration;
 
@@ -189,7 +189,8 @@ pub fn list<'a>(key: &str, items: impl Iterator<Item = (&'a str, Fields)>) -> St
 
 pub fn circuit_manifest(circuit: &wire::Circuit) -> String {
     let fields = |edge| present(crate::circuit::fields(edge).into_iter().map(|(key, value)| (key, non_empty(value))));
-    let edges = circuit.edges.iter().map(|edge| (&*edge.name, fields(edge)));
+    let pause = |name: &String| present([(START_PAUSED_KEY, circuit.paused.contains(name).then(|| true.to_string()))]);
+    let edges = circuit.edges.iter().map(|edge| (&*edge.name, [fields(edge), pause(&edge.name)].concat()));
     manifest(Kind::Circuit, &circuit.name, &Fields::new()) + &list("edges", edges)
 }
 

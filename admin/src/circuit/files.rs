@@ -41,7 +41,8 @@ impl Files {
         for (source, circuit) in &self.0 {
             let name = circuit.name.clone();
             let edges = circuit.edges.clone();
-            let request = ApplyCircuitRequest { name, edges, ..Default::default() };
+            let start_paused = circuit.start_paused.clone();
+            let request = ApplyCircuitRequest { name, edges, start_paused, ..Default::default() };
             let plan =
                 Plan::dry_run(control, request, &plans).await.map_err(|status| rejected(source, circuit, status))?;
             plans.push(plan);

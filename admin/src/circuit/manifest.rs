@@ -17,6 +17,8 @@ use crate::Error;
 
 pub(crate) const API_VERSION: &str = "arqonbus/v1";
 const KIND: &str = "Circuit";
+/// The key of an edge or a queue that is paused when it is created.
+pub(crate) const START_PAUSED_KEY: &str = "start_paused";
 
 /// A string with its location in the file.
 type Text = Spanned<String>;
@@ -57,7 +59,8 @@ struct Spec {
 struct Edge(Vec<(Text, Option<Text>)>);
 
 fn edge_keys() -> Vec<&'static str> {
-    std::iter::once("name").chain(super::fields(&EdgeSpec::default()).iter().map(|(key, _)| *key)).collect()
+    let fields = super::fields(&EdgeSpec::default()).into_iter().map(|(key, _)| key).collect::<Vec<_>>();
+    [vec!["name"], fields, vec![START_PAUSED_KEY]].concat()
 }
 
 fn is_job_option(field: &str) -> bool {
@@ -122,6 +125,8 @@ pub(crate) fn next_text<'de, A: MapAccess<'de>>(map: &mut A, key: &str) -> Resul
 pub(crate) struct DeclaredCircuit {
     pub name: String,
     pub edges: Vec<EdgeSpec>,
+    /// Names of edges.
+    pub start_paused: Vec<String>,
     name_at: Location,
     edges_at: Location,
     /// Keyed by the server's path for the field, such as `edges.x.when`.
@@ -192,6 +197,7 @@ fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Erro
         edges_at: location(&spec.edges),
         name: metadata.name.value,
         edges: Vec::new(),
+        start_paused: Vec::new(),
         fields_at: BTreeMap::new(),
     };
     check_tenant("name", &declared.name).map_err(|problem| source.failure(declared.name_at, problem))?;
@@ -218,6 +224,7 @@ fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Erro
             declared.fields_at.insert(format!("edges.{name}.{field}"), location(value));
         }
         declared.edges.push(edge.spec());
+        declared.start_paused.extend((edge.text(START_PAUSED_KEY) == "true").then_some(name));
     }
     Ok(declared)
 }
@@ -301,6 +308,7 @@ fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<ResultTy
         "schema" => named(check_schema(value)),
         "results" => one_of(&["good", "failed", "all"]),
         "start" => one_of(&["latest", "earliest"]),
+        START_PAUSED_KEY => one_of(&["true", "false"]),
         // The server checks them, and names the field.
         _ if field == "job_options" || is_job_option(field) => Ok(None),
         "when" => Ok(Some(ResultType::Bool)),

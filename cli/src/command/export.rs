@@ -23,7 +23,7 @@ const NAMED_COUNT_MAX: usize = 10;
 #[command(after_help = "Examples:\n  arqon export staging/bus\n  \
     arqon export production/bus --only operator/genesis@2\n\n\
     Writes one file per object, in the format that `arqon apply` reads. Schedules are in the file of their\n\
-    topic. Events, offsets, promotions and the pauses of queues and circuits are not exported.")]
+    topic. Paused queues and edges get `start_paused`. Events, offsets and promotions are not exported.")]
 pub struct ExportArgs {
     /// Directory to write to; created if it is missing
     #[arg(value_name = "DIR")]

@@ -19,7 +19,8 @@ impl Layout {
 
     /// Whether any node has data. Logs are no evidence: they may be deleted, and `arqon node` writes none.
     fn has_run(&self) -> bool {
-        let has_data = |node| fs::read_dir(self.data.join(format!("node-{node}"))).is_ok_and(|mut it| it.next().is_some());
+        let has_data =
+            |node| fs::read_dir(self.data.join(format!("node-{node}"))).is_ok_and(|mut it| it.next().is_some());
         (1..=self.node_count).any(has_data)
     }
 

@@ -59,13 +59,14 @@ impl CircuitApi {
             expected_revision,
             rollback_to,
             earlier,
-            start_paused,
+            mut start_paused,
         } = request;
         let published = self.router.metadata.published();
         let known = published.state.circuit(&session.tenant, &name).ok();
         if !dry_run && !earlier.is_empty() {
             return Err(invalid("earlier", "earlier circuits can only be given in a dry run"));
         }
+        start_paused.retain(|name| known.is_none_or(|known| known.edges.iter().all(|edge| edge.name != *name)));
         if !start_paused.is_empty() {
             // An earlier version would ignore them.
             published.state.require_feature(arqon_proto::Feature::PausedEdges)?;

@@ -1,12 +1,14 @@
 //! Plans the settings and schedules of queues.
 
+use std::collections::BTreeSet;
+
 use arqon_proto::{TopicClass, artifacts_topic_of, wire};
 
 use super::Planner;
 use crate::Error;
 use crate::apply::objects::{Id, Kind, Topic, is};
 use crate::apply::step::{Action, Step};
-use crate::apply::{schedule, write};
+use crate::apply::{pauses, schedule, write};
 use crate::settings::Schedule;
 
 impl Planner<'_> {
@@ -29,6 +31,29 @@ impl Planner<'_> {
         let action =
             Action::ConfigureQueue(wire::ConfigureQueue { topic: name.to_owned(), change: Some(change), task: None });
         self.push_if_changed(Step::new(Id::new(Kind::Topic, name), action, Some(fields(current)), fields(after)))
+    }
+
+    /// Pauses a queue that has never had a job, so that an interrupted `apply` can be repeated.
+    pub(super) async fn pauses(&mut self, name: &str) -> Result<(), Error> {
+        let (files, tenant) = (self.files, self.tenant);
+        let Some(wanted) = files.objects.paused_groups.get(name).filter(|groups| !groups.is_empty()) else {
+            return Ok(());
+        };
+        let mut paused = BTreeSet::new();
+        if let Some(current) = tenant.objects.topics.get(name) {
+            if self.is_used(&current.config).await? {
+                return Ok(());
+            }
+            paused = pauses::current(self.control, name).await?;
+        }
+        for group in wanted {
+            let before = pauses::fields(&paused);
+            paused.insert(group.clone());
+            let request = wire::PauseQueueRequest { topic: name.to_owned(), group: group.clone(), paused: true };
+            let action = Action::PauseQueue(request);
+            self.push_if_changed(Step::new(Id::new(Kind::Topic, name), action, Some(before), pauses::fields(&paused)))?;
+        }
+        Ok(())
     }
 
     /// Follows the declared topics, because it creates an artifacts topic for a queue that has none.

@@ -38,6 +38,7 @@ impl Planner<'_> {
             if self.topic(&topic.config.name).is_none() {
                 self.create(topic.config.clone())?;
             }
+            self.pauses(&topic.config.name).await?;
             // Followers go first: after an interruption, they are recognised by the old retention of their jobs topic.
             for (name, users) in &companions {
                 if matches!(users[..], [only] if only == topic) && !wanted.topics.contains_key(name) {
@@ -235,7 +236,7 @@ impl Planner<'_> {
     }
 
     /// Whether a jobs topic, its results or its dead letters have had events.
-    async fn is_used(&mut self, jobs: &wire::TopicConfig) -> Result<bool, Error> {
+    pub(super) async fn is_used(&mut self, jobs: &wire::TopicConfig) -> Result<bool, Error> {
         for name in [&jobs.name, &jobs.results_topic, &format!("{}.dead", jobs.name)] {
             if self.tenant.objects.topics.contains_key(name)
                 && tenant::leaders(self.control, name).await?.iter().any(|leader| leader.log_end > 0)
