@@ -13,7 +13,7 @@ use arqon_storage::{BlockFile, Disk, File, Identity, MemoryDisk, Options, ReadEr
 use bytes::Bytes;
 use tokio::{net::TcpListener, sync::Notify, time::timeout};
 
-use crate::support::{GROUP, Sizes, TIMEOUT, batch, first_replica, open_group, open_node, payloads};
+use crate::support::{GROUP, Sizes, TIMEOUT, batch, first_replica, open_group, open_node, payloads, propose_to_leader};
 
 /// A second group, whose reads are never blocked.
 const OTHER: GroupId = GroupId(8);
@@ -176,15 +176,7 @@ fn payload(number: usize) -> Vec<u8> {
 async fn publish(replicas: [&Group; 2]) {
     let mut last = None;
     for number in 0..COUNT {
-        let ready = replicas.map(|group| {
-            let mut watch = group.watch();
-            Box::pin(async move {
-                watch.wait_for(|status| status.ready).await.unwrap();
-                group
-            })
-        });
-        let (leader, ..) = timeout(TIMEOUT, futures_util::future::select_all(ready)).await.expect("a leader");
-        let proposal = leader.propose(leader.status().term, batch(payload(number))).await.unwrap();
+        let (_, proposal) = propose_to_leader(replicas, batch(payload(number))).await;
         last = Some(timeout(TIMEOUT, proposal).await.expect("the proposal completes").unwrap().position.index);
     }
     for group in replicas {

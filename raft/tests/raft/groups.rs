@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{Node, TIMEOUT, first_replica, open_node};
+use crate::support::{Node, TIMEOUT, first_replica, open_node, propose_to_leader};
 
 fn batch(payload: usize) -> Batch {
     crate::support::batch(vec![7; payload])
@@ -133,9 +133,7 @@ impl Cluster {
     }
 
     async fn publish(&self, payload: usize) -> Applied {
-        let (_, leader) = self.leader().await;
-        let term = leader.group.status().term;
-        let proposal = leader.group.propose(term, batch(payload)).await.unwrap();
+        let (_, proposal) = propose_to_leader(self.running().map(|node| &node.group), batch(payload)).await;
         timeout(TIMEOUT, proposal).await.expect("the proposal completes in time").unwrap()
     }
 

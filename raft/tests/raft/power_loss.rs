@@ -7,19 +7,20 @@
 //!
 //! `ARQON_SEED=N cargo test -p arqon-raft --test raft power` replays one seed.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arqon_proto::{NodeId, Offset};
+use arqon_raft::{Applied, Group, ProposeError};
 use arqon_storage::{Disk, Identity, MemoryDisk, Options, Store};
 use bytes::Bytes;
 use tokio::{
     net::TcpListener,
     runtime::{Builder, Runtime},
-    sync::Notify,
+    sync::watch,
     time::timeout,
 };
 
-use crate::support::{GROUP, Node, TIMEOUT, batch, first_replica, open_node, payloads};
+use crate::support::{GROUP, Node, TIMEOUT, batch, first_replica, open_node, payloads, propose_to_leader};
 
 /// A node with its own runtime, so that it can be dropped at any point.
 struct Machine {
@@ -34,7 +35,7 @@ struct Cluster {
     machines: Vec<Option<Machine>>,
 }
 
-type Acknowledged = Arc<Mutex<Vec<(Offset, Bytes)>>>;
+type Acknowledged = watch::Sender<Vec<(Offset, Bytes)>>;
 
 impl Cluster {
     async fn start(options: Options) -> Self {
@@ -97,47 +98,39 @@ impl Cluster {
     /// Publishes through the leader until a total of `enough` batches are acknowledged, then continues in the
     /// background until the leader is gone.
     async fn load(&self, round: u64, acknowledged: &Acknowledged, enough: usize) -> usize {
-        let leader = self.leader().await;
-        let group = self.machines[leader].as_ref().unwrap().node.group.clone();
-        let acknowledged = acknowledged.clone();
-        let progress = Arc::new(Notify::new());
-        let reached = progress.clone();
-        let acks = acknowledged.clone();
-        tokio::spawn(async move {
-            let term = group.status().term;
-            for n in 0u64.. {
-                let payload = [&round.to_le_bytes()[..], &n.to_le_bytes(), &vec![n as u8; (n % 700) as usize]].concat();
-                let payload = Bytes::from(payload);
-                let Ok(proposal) = group.propose(term, batch(payload.to_vec())).await else { return };
-                let acks = acks.clone();
-                let progress = progress.clone();
-                let completion = async move {
-                    let Ok(applied) = proposal.await else { return };
-                    acks.lock().unwrap().push((applied.base_offset, payload));
-                    progress.notify_one();
-                };
-                // Await some proposals, so that the load does not outrun the disk.
-                if n.is_multiple_of(16) { completion.await } else { drop(tokio::spawn(completion)) }
-            }
-        });
-        let waiting = async {
-            while acknowledged.lock().unwrap().len() < enough {
-                reached.notified().await;
+        let mut acks = acknowledged.subscribe();
+        let loading = async {
+            loop {
+                let leader = self.leader().await;
+                let group = self.machines[leader].as_ref().unwrap().node.group.clone();
+                let publisher = tokio::spawn(publish(group, round, acknowledged.clone()));
+                tokio::select! {
+                    _ = acks.wait_for(|acks| acks.len() >= enough) => return leader,
+                    ended = publisher => ended.unwrap(),
+                }
             }
         };
-        timeout(TIMEOUT, waiting).await.expect("acknowledgements in time");
-        leader
+        timeout(TIMEOUT, loading).await.expect("acknowledgements in time")
+    }
+
+    /// Commits one more batch, and returns the leader that did.
+    async fn commit_marker(&self) -> (&Group, Applied) {
+        loop {
+            let replicas = self.machines.iter().flatten().map(|machine| &machine.node.group);
+            let (group, proposal) = propose_to_leader(replicas, batch(b"last".to_vec())).await;
+            match proposal.await {
+                // The leader was deposed before the commit.
+                Err(ProposeError::UnknownOutcome(_)) => {}
+                applied => return (group, applied.unwrap()),
+            }
+        }
     }
 
     /// Every replica has every acknowledged payload at its offset, and all replicas agree.
     async fn check(&self, acknowledged: &Acknowledged, seed: u64) {
-        let leader = self.leader().await;
-        let group = &self.machines[leader].as_ref().unwrap().node.group;
-        let term = group.status().term;
-        let proposal = group.propose(term, batch(b"last".to_vec())).await.unwrap();
-        let last = timeout(TIMEOUT, proposal).await.expect("the proposal completes in time").unwrap();
+        let (group, last) = timeout(TIMEOUT, self.commit_marker()).await.expect("the proposal completes in time");
         let expected = payloads(group);
-        for (offset, payload) in acknowledged.lock().unwrap().iter() {
+        for (offset, payload) in acknowledged.borrow().iter() {
             let found = expected.get(offset.0 as usize);
             assert_eq!(found, Some(payload), "seed {seed}: acknowledged at offset {offset}");
         }
@@ -151,13 +144,30 @@ impl Cluster {
     }
 }
 
+/// Publishes until `group` rejects a batch.
+async fn publish(group: Group, round: u64, acknowledged: Acknowledged) {
+    let term = group.status().term;
+    for n in 0u64.. {
+        let payload = [&round.to_le_bytes()[..], &n.to_le_bytes(), &vec![n as u8; (n % 700) as usize]].concat();
+        let payload = Bytes::from(payload);
+        let Ok(proposal) = group.propose(term, batch(payload.to_vec())).await else { return };
+        let acknowledged = acknowledged.clone();
+        let completion = async move {
+            let Ok(applied) = proposal.await else { return };
+            acknowledged.send_modify(|acks| acks.push((applied.base_offset, payload)));
+        };
+        // Await some proposals, so that the load does not outrun the disk.
+        if n.is_multiple_of(16) { completion.await } else { drop(tokio::spawn(completion)) }
+    }
+}
+
 /// Returns the final segment count of each replica's log.
 async fn run(seed: u64, options: Options) -> Vec<usize> {
     eprintln!("replay with: ARQON_SEED={seed} cargo test -p arqon-raft --test raft power");
     let mut cluster = Cluster::start(options).await;
     let acknowledged = Acknowledged::default();
     for round in 0..4 {
-        let enough = acknowledged.lock().unwrap().len() + 40 + (seed as usize * 7 + round as usize * 13) % 100;
+        let enough = acknowledged.borrow().len() + 40 + (seed as usize * 7 + round as usize * 13) % 100;
         let leader = cluster.load(round, &acknowledged, enough).await;
         let all = round % 2 == 0;
         let cut: Vec<usize> = (0..3).filter(|at| all || *at == leader).collect();

@@ -6,14 +6,14 @@ use std::{
 };
 
 use arqon_proto::{NodeId, Offset, RaftIndex};
-use arqon_raft::{MembersStep, OpenError, ProposeError, WantedMembers};
+use arqon_raft::{MembersStep, OpenError, WantedMembers};
 use arqon_storage::{
     Disk, DiskSpace, FaultyDisk, Identity, LogPosition, MemoryDisk, Operation, Options, ReadError, SpaceState, Store,
 };
 use bytes::Bytes;
 use tokio::{net::TcpListener, time::timeout};
 
-use crate::support::{GROUP, Node, TIMEOUT, batch, first_replica, open_node, payloads};
+use crate::support::{GROUP, Node, TIMEOUT, batch, first_replica, open_node, payloads, propose_to_leader};
 
 /// File position of the first batch in a segment.
 const DATA_AT: usize = 12_288;
@@ -128,14 +128,8 @@ impl Cluster {
     async fn publish(&self, numbers: std::ops::Range<usize>) {
         let mut last = None;
         for number in numbers {
-            let proposal = loop {
-                let group = &self.node(self.leader().await).group;
-                match group.propose(group.status().term, batch(payload(number))).await {
-                    // Leadership has moved, and nothing was appended.
-                    Err(ProposeError::NotLeader { .. }) => {}
-                    proposal => break proposal.unwrap(),
-                }
-            };
+            let replicas = self.nodes.iter().flatten().map(|node| &node.group);
+            let (_, proposal) = propose_to_leader(replicas, batch(payload(number))).await;
             last = Some(timeout(TIMEOUT, proposal).await.expect("the proposal completes").unwrap().position.index);
         }
         for node in self.nodes.iter().flatten() {

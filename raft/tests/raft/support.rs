@@ -8,10 +8,13 @@ use std::{
 use arqon_proto::{
     Batch, BatchBuilder, BatchKind, Compression, DecodeError, GroupId, NodeId, Offset, Record, ReplicaId,
 };
-use arqon_raft::{Group, GroupSpec, Host, HostOptions, OpenError, PeerTls, Seeding, StateMachine};
+use arqon_raft::{
+    Group, GroupSpec, Host, HostOptions, OpenError, PeerTls, Proposal, ProposeError, Seeding, StateMachine,
+};
 use arqon_storage::Store;
 use bytes::Bytes;
-use tokio::net::TcpListener;
+use futures_util::future::select_all;
+use tokio::{net::TcpListener, time::timeout};
 
 pub const GROUP: GroupId = GroupId(7);
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -128,6 +131,32 @@ pub fn batch(payload: Vec<u8>) -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(&Record { payload: payload.into(), ..Default::default() }).unwrap();
     builder.build(Compression::None, None)
+}
+
+/// Proposes `batch` to the leader among `replicas`. A busy machine can stall a leader past its lease at any time, so this
+/// follows the leader, as a client does.
+pub async fn propose_to_leader<'a>(
+    replicas: impl IntoIterator<Item = &'a Group>,
+    batch: Batch,
+) -> (&'a Group, Proposal) {
+    let replicas: Vec<_> = replicas.into_iter().collect();
+    let proposing = async {
+        loop {
+            let ready = replicas.iter().map(|&group| {
+                Box::pin(async move {
+                    group.watch().wait_for(|status| status.ready).await.unwrap();
+                    group
+                })
+            });
+            let (leader, ..) = select_all(ready).await;
+            match leader.propose(leader.status().term, batch.clone()).await {
+                // Nothing was appended.
+                Err(ProposeError::NotLeader { .. }) => {}
+                proposal => return (leader, proposal.unwrap()),
+            }
+        }
+    };
+    timeout(TIMEOUT, proposing).await.expect("a leader")
 }
 
 /// All payloads readable on a replica, in offset order.
