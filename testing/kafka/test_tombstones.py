@@ -27,7 +27,22 @@ def test_a_key_is_deleted_in_exactly_the_partitions_that_have_it(kafka, brokers,
     assert sorted((it.key(), it.partition()) for it in records if it.value() is None) == placed[:4]
 
     assert len(bus.delete_key(name, "absent")) == 1
-    assert "unknown whether the key is deleted" in delete(brokers, name, "kept", brokers.issue(f"publish:{name}"))
+    with pytest.raises(subprocess.CalledProcessError) as denied:
+        delete(brokers, name, "kept", brokers.issue(f"publish:{name}"))
+    assert f"read:{name}" in denied.value.stderr
+    assert "a tombstone must find its key" in denied.value.stderr
+
+
+def test_a_plain_tombstone_deletes_a_key_that_another_hash_has_placed(kafka, bus, name):
+    kafka.create(name, 3, {"cleanup.policy": "compact"})
+    # The second round is found by the producer that has read the first. With murmur2, "a" belongs in partition 1.
+    for partition in 0, 2:
+        send(kafka.producer(), name, *({"key": key, "value": b"1", "partition": partition} for key in (b"a", b"kept")))
+        assert bus.publish(name, key="a", tombstone=True).partition == 1
+    records = kafka.read_all(name)
+    assert sorted((it.key(), it.partition()) for it in records if it.value() is None) == [
+        (b"a", partition) for partition in (0, 1, 1, 2)
+    ]
 
 
 def test_a_tombstone_on_a_plain_topic_says_that_it_erases_nothing(kafka, brokers, bus, topic):

@@ -1,5 +1,7 @@
 """Topic administration."""
 
+import json
+
 import pytest
 from clients import alter, refused, result, settings_of, values
 from cluster import TIMEOUT, wait_until
@@ -41,6 +43,15 @@ def test_a_topic_is_created_altered_grown_and_deleted(kafka, name):
     wait_until(lambda: name not in topics(), "the deletion")
     with refused("UNKNOWN_TOPIC_OR_PART"):
         result(kafka.admin.delete_topics([name]))
+
+
+def test_added_partitions_keep_key_order(brokers, kafka, name):
+    kafka.create(name, 2)
+    for validate_only in True, False:
+        with refused("INVALID_PARTITIONS", "arqon topic alter --keep-key-order false"):
+            result(kafka.admin.create_partitions([NewPartitions(name, 3)], validate_only=validate_only))
+    result(kafka.admin.create_partitions([NewPartitions(name, 4)]))
+    assert json.loads(brokers.run("topic", "describe", name, "--json"))["keep_key_order"]
 
 
 @pytest.mark.parametrize(

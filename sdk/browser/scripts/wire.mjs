@@ -29,7 +29,8 @@ const USED_FIELDS = {
   Layout: "partition_count offset",
   DescribeTopic: "topic",
   TopicDescription: `topic class partitions results_topic topic_id first_partition_count format identified partitioner
-    retention_bytes artifacts_topic message_size_max growth`,
+    retention_bytes artifacts_topic message_size_max growth compaction places_keys`,
+  Compaction: "",
   GrowthDescription: "key_partitions added",
   PartitionDescription: "partition recoveries",
   Credit: "bytes",

@@ -9,6 +9,7 @@ import { JOB_HEADERS, jobHeaders, type JobOptions } from "./job-options.js";
 import { CLOSE_MS_MAX, LARGE_RECORD_PAYLOAD_SIZE_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
 import type { Entry } from "./pipeline.js";
 import { Link, type ConnectOptions, type Status } from "./link.js";
+import { otherPartitionsOf } from "./misplaced-keys.js";
 import { NewestRecording } from "./newest-recording.js";
 import { PartitionWriter } from "./partition-writer.js";
 import { bytesOf, encodePayload, type Payload } from "./payload.js";
@@ -80,17 +81,25 @@ export class Client {
     return await this.write(topic, payload, options);
   }
 
-  /** Like `publish`, for an event with a null payload, which deletes `key` from a compacted topic. */
+  /**
+   * Like `publish`, for an event with a null payload, which deletes `key` from a compacted topic. If Kafka producers may
+   * put the key in any partition, this reads the other partitions and deletes it there too.
+   */
   async publishTombstone(
     topic: string,
     key: string | Uint8Array,
     options: Omit<PublishOptions, "key"> = {},
   ): Promise<Receipt> {
-    return await this.write(topic, "", {
-      ...options,
-      key,
-      headers: { ...options.headers, [TOMBSTONE_HEADER]: "true" },
-    });
+    const { signal } = options;
+    const headers = { ...options.headers, [TOMBSTONE_HEADER]: "true" };
+    const tombstone = entryOf(topic, "", { ...options, key, headers });
+    // This write comes first, so that it keeps its place in the call order.
+    const written = this.enqueue(topic, this.publisher(topic), tombstone, signal);
+    const [receipt, description] = await Promise.all([written, this.describe(topic, signal)]);
+    for (const partition of await otherPartitionsOf(this.link, description, tombstone.key, receipt.partition, signal)) {
+      await this.enqueue(topic, new PartitionWriter(this.link, description, partition), tombstone, signal);
+    }
+    return receipt;
   }
 
   /**
@@ -195,19 +204,8 @@ export class Client {
   };
 
   private write(topic: string, payload: unknown, options: PublishOptions): Promise<Receipt> {
-    checkTopic(topic);
-    const { key: given = "", schema = "", artifacts = [], signal } = options;
-    const names = [artifacts].flat().map(parseArtifact).map(artifactName).join(" ");
-    const headers: Record<string, string> = { ...options.headers, ...(names && { [ARTIFACTS_HEADER]: names }) };
-    const key = bytesOf(given);
-    if (!key) throw invalid("key", "must be text or bytes");
-    const type = topic.endsWith(".jobs") ? JOB : EVENT;
-    const fields = { type, schema, key, headers: Object.entries(headers), payload: encodePayload(payload) };
-    const record = encodeRecord(fields, LARGE_RECORD_PAYLOAD_SIZE_MAX);
-    const payloadSize = fields.payload.length;
-    // All submissions of a job id must reach the same partition to be deduplicated.
-    const partitionKey = key.length > 0 ? key : (bytesOf(headers[JOB_HEADERS.id]) ?? key);
-    return this.enqueue(topic, this.publisher(topic), { record, key: partitionKey, payloadSize }, signal);
+    const entry = entryOf(topic, payload, options);
+    return this.enqueue(topic, this.publisher(topic), entry, options.signal);
   }
 
   /** Counts an event toward the send buffer until it is written. Throws at once if it is not accepted. */
@@ -273,6 +271,26 @@ export class Client {
     this.publishers.set(topic, publisher);
     return publisher;
   }
+}
+
+function entryOf(
+  topic: string,
+  payload: unknown,
+  options: PublishOptions,
+): Pick<Entry, "record" | "key" | "payloadSize"> {
+  checkTopic(topic);
+  const { key: given = "", schema = "", artifacts = [] } = options;
+  const names = [artifacts].flat().map(parseArtifact).map(artifactName).join(" ");
+  const headers: Record<string, string> = { ...options.headers, ...(names && { [ARTIFACTS_HEADER]: names }) };
+  const key = bytesOf(given);
+  if (!key) throw invalid("key", "must be text or bytes");
+  const type = topic.endsWith(".jobs") ? JOB : EVENT;
+  const fields = { type, schema, key, headers: Object.entries(headers), payload: encodePayload(payload) };
+  const record = encodeRecord(fields, LARGE_RECORD_PAYLOAD_SIZE_MAX);
+  const payloadSize = fields.payload.length;
+  // All submissions of a job id must reach the same partition to be deduplicated.
+  const partitionKey = key.length > 0 ? key : (bytesOf(headers[JOB_HEADERS.id]) ?? key);
+  return { record, key: partitionKey, payloadSize };
 }
 
 function checkTopic(topic: unknown): void {

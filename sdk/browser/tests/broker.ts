@@ -1,9 +1,9 @@
 /** A fake Shield with one topic, following docs/reference/protocol.md. It drops connections and responses at random. */
 import { crc32 } from "../src/checksum.js";
 import { decodeFrame, encodeFrame, type Body } from "../src/frame.js";
-import { ErrorCode } from "../src/codes.js";
+import { ErrorCode, Partitioner } from "../src/codes.js";
 import { FORMAT_MIN } from "../src/server-version.js";
-import type { Fetch, Layout, Produce } from "../src/wire.js";
+import type { Compaction, Fetch, Layout, Produce } from "../src/wire.js";
 
 /** A batch that contains an event with this schema is rejected. */
 export const BAD_SCHEMA = "bad.v1";
@@ -102,6 +102,8 @@ export class Broker {
   format = FORMAT_MIN;
   cuts = 0;
   messageSizeMax = 0;
+  partitioner: Partitioner = Partitioner.XXH3;
+  compaction: Compaction | undefined;
   /** A policy is too slow for a batch with more events. */
   policyCountMax = Infinity;
   /** Only fetches see it, as if retention had run just after every lookup. */
@@ -141,10 +143,9 @@ export class Broker {
         const rest = { resultsTopic: "", topicId, identified: true, firstPartitionCount: 1, format: this.format };
         const { topic } = body.value;
         const named = { topic, class: topic.replace(/.*\./, ""), artifactsTopic: "t.artifacts" };
-        const value = { ...named, partitions, partitioner: 0 as const, retentionBytes: 0, ...rest };
-        return [
-          { $case: "topicDescription", value: { ...value, messageSizeMax: this.messageSizeMax, growth: undefined } },
-        ];
+        const value = { ...named, partitions, partitioner: this.partitioner, retentionBytes: 0, ...rest };
+        const settings = { messageSizeMax: this.messageSizeMax, compaction: this.compaction, placesKeys: false };
+        return [{ $case: "topicDescription", value: { ...value, ...settings, growth: undefined } }];
       }
       case "listOffsets": {
         const offset = body.value.at?.$case === "latest" ? this.partitions[body.value.partition].end : 0;

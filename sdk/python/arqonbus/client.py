@@ -163,7 +163,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         attempted up to `attempts_max` times (default 5), and its result goes to the topic `results` (default:
         `X.results` for `X.jobs`). An `exclusive` queue runs one job at a time, and its jobs can `fire` hardware.
         `local_retention` and `local_retention_size` limit the archived events that also stay on the nodes' disks.
-        Consumer groups keep each key's order when partitions are added; with `keep_key_order`, also if Kafka adds them.
+        Adding partitions turns `keep_key_order` on; before that, it only refuses a restore that would break the order.
         `compression` is the default of the topic's producers.
         `max_message_size` is the largest payload of an events topic, in bytes: 1 MiB by default, and up to 3 MiB.
         `partitioner` maps keys to partitions and cannot change: `murmur2` as in Kafka (the default), or `xxh3`.

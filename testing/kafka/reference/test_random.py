@@ -113,7 +113,7 @@ class Steps:
         return (name, value), (error, self.side.settings(self.topic))
 
     def grow(self, partition):
-        return (), self.side.grow(self.topic, partition + 2)
+        return (), self.side.grow(self.topic, 2 << partition)
 
     def recreate(self, _partition):
         error = self.side.delete(self.topic)
