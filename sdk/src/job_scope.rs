@@ -54,7 +54,7 @@ impl JobScope {
         if Self::current() != Self::ReplayWithoutEffects {
             return Ok(());
         }
-        let remedy = "check has_effects or ARQON_JOB_EFFECTS first, or start the replay with --allow-effects";
+        let remedy = "check has_effects or ARQON_JOB_EFFECTS first, or use `arqon replay start --allow-effects`";
         Err(Error::invalid("replay", format!("allows no effects, so the job cannot {action}; {remedy}")))
     }
 }

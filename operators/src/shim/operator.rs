@@ -357,7 +357,7 @@ impl<W: Worker> ShimOperator<W> {
             return Ok(());
         }
         let reason = "the worker may have external side effects, which this replay does not allow; set replay_safe = \
-         true in the shim's configuration if it has none, or start the replay with --allow-effects";
+         true in the shim's configuration if it has none, or use `arqon replay start --allow-effects`";
         Err(JobError::failed(reason))
     }
 }

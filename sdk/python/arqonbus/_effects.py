@@ -66,5 +66,5 @@ def guarded(change: Pending[T], client: object) -> Pending[T]:
 def require_effects(action: str, client: object = None) -> None:
     """Raises `Invalid` in a replay without effects. `action` completes "the job cannot"."""
     if not has_effects(client):
-        remedy = "check job.has_effects first, or start the replay with --allow-effects"
+        remedy = "check job.has_effects first, or use `arqon replay start --allow-effects`"
         raise Invalid(f"replay allows no effects, so the job cannot {action}; {remedy}", "INVALID", field="replay")

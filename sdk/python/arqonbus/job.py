@@ -42,11 +42,11 @@ ERROR_TEXT_MAX = 1_000
 TRACEBACK_SIZE_MAX = 16 << 10
 """In bytes; a longer traceback loses its middle."""
 REPLAY_STEP_HEADER = "arqonbus-replay-step"
-NOT_REPLAY_SAFE = "the handler is not replay_safe, and the replay allows no effects; start it with --allow-effects"
+NOT_REPLAY_SAFE = "the handler is not replay_safe, so the job was not run; use `arqon replay start --allow-effects`"
 """A pipeline replay recognizes this error, and uses the job's recorded result."""
 REPLAY_SAFE_UNDECLARED = (
     "replay_safe is not declared for this handler, so the job was not run; pass replay_safe=True if it has no external "
-    "side effects, or start the replay with --allow-effects"
+    "side effects, or use `arqon replay start --allow-effects`"
 )
 JOB_ID_SIZE_MAX = 1_000
 WARNING_INTERVAL = 60.0

@@ -6,7 +6,7 @@ use super::job::Job;
 use crate::event::NewEvent;
 
 const REFUSAL: &str = "replay_safe is not declared for this worker, so the job was not run; declare it if the worker \
-                       has no external side effects, or start the replay with --allow-effects";
+                       has no external side effects, or use `arqon replay start --allow-effects`";
 
 /// Removes the jobs that the application must not get from `jobs`, and gives each a failed result.
 pub(super) fn refuse_unsafe(jobs: &mut Vec<Job>) {

@@ -69,6 +69,6 @@ pub(super) fn app_version(args: &WorkArgs) -> String {
 pub(super) fn replay_refusal(job: &Job, args: &WorkArgs) -> Option<&'static str> {
     (!job.has_effects() && !args.replay_safe).then_some(
         "the command may have external side effects, which this replay does not allow; pass --replay-safe to `arqon work` \
-         if it has none while ARQON_JOB_EFFECTS is 0, or start the replay with --allow-effects",
+         if it has none while ARQON_JOB_EFFECTS is 0, or use `arqon replay start --allow-effects`",
     )
 }
