@@ -202,7 +202,7 @@ def _simplified(form: Form, value: Any) -> Any:
         return list(value)
     if isinstance(value, AbstractSet):
         # Job ids and replay comparisons need the same text in every process.
-        return sorted(value, key=repr)
+        return sorted(value, key=partial(_set_order, form))
     if isinstance(value, bytes | bytearray):
         return {"$bytes": base64.b64encode(value).decode()}
     if tables.is_table(value):
@@ -219,6 +219,12 @@ def _simplified(form: Form, value: Any) -> Any:
         with suppress(ValueError):
             return importlib.import_module("pydantic_core").to_jsonable_python(value)
     raise TypeError(f"{type(value).__name__} is not JSON serializable")
+
+
+def _set_order(form: Form, element: Any) -> str:
+    """The `repr` of an element that holds a set differs between processes."""
+    text = repr(element)
+    return dumps(element, form=form).decode() if "frozenset(" in text and not isinstance(element, str) else text
 
 
 def _table(table: Any, is_tagged: bool) -> Any:

@@ -320,6 +320,14 @@ def test_a_join_id_is_refused_for_other_members(bus: BusClient, jobs: str) -> No
     assert join("a") == join("a")
     with pytest.raises(BusError, match='the job id "run" belongs to'):
         join("b")
+    assert sorted(job.job_id for job in bus.list_jobs(jobs, pipeline=False)) == ["a", "run"]
+
+
+def test_a_job_id_accepts_the_same_json_with_other_spacing_and_key_order(bus: BusClient, jobs: str) -> None:
+    first = bus.submit(jobs, b'{"a":1,"b":[2,3]}', job_id="order")
+    assert bus.submit(jobs, b'{"b": [2, 3], "a": 1}\n', job_id="order").location == first.location
+    with pytest.raises(BusError, match="has another payload"):
+        bus.submit(jobs, b'{"a":1,"b":[3,2]}', job_id="order")
 
 
 def test_a_job_id_is_compared_before_a_shield_redacts_its_payload(

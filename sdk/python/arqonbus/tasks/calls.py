@@ -12,6 +12,7 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from hashlib import sha256
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -45,6 +46,7 @@ STEP_OF_HEADER = "arqonbus-step-of"
 SHOWN_INPUT_SIZE_MAX = 64 << 10
 """A reference has the digest of a larger input."""
 CLOCK_SKEW = timedelta(seconds=15)
+JOB_ID_LIFETIME = timedelta(days=1)
 
 
 class TaskHandle(Generic[R_co]):
@@ -179,15 +181,26 @@ class Call(Generic[R_co]):
             logger.warning("cannot check the order of the members of the earlier join %s: %s", follow_up, problem)
             return False
         # A join may have been stored without a digest.
-        return stored is not None and stored.headers.get(MEMBERS_HEADER) not in (None, self._members_digest())
+        return stored is not None and stored.headers.get(MEMBERS_HEADER) not in (None, self._members_header())
 
     def _members_digest(self) -> str:
         return _digest("".join(member._digest() for member in self.members or ()).encode())
 
+    @cached_property
+    def _member_digests(self) -> list[str]:
+        """What a repeated join must match. With a caller's id, other spellings of the same calls do."""
+        members = self.members or ()
+        if self.task._job_options.get("job_id"):
+            members = [replace(it, payload=it.task._signature.canonical(it.payload)) for it in members]
+        return [member._digest() for member in members]
+
+    def _members_header(self) -> str:
+        return _digest("".join(self._member_digests).encode())
+
     def _options(self, job_id: str | None, retry_of: JobHandle | None = None) -> JobOptions:
         options = self.task._job_options
         if self.members is not None:
-            options = options | {"headers": {**options.get("headers", {}), MEMBERS_HEADER: self._members_digest()}}
+            options = options | {"headers": {**options.get("headers", {}), MEMBERS_HEADER: self._members_header()}}
         if retry_of is None:
             return {"job_id": job_id, **options} if job_id else options
         topic, partition, offset = retry_of.location
@@ -200,13 +213,36 @@ class Call(Generic[R_co]):
         """The jobs of a join. Their ids are by content, because the next attempt may list them in another order."""
         ids = Origin(_digest(name.encode()), 0) if name and self.members else None
         return [
-            new_event(it.payload, **it._options(ids.next_id(it._digest()) if ids else None))
-            for it in self.members or ()
+            new_event(it.payload, **it._options(ids.next_id(digest) if ids else None))
+            for it, digest in zip(self.members or (), self._member_digests, strict=True)
         ]
 
     def _submit(
         self, job_id: str | None, members: list[_core.NewEvent], retry_of: JobHandle | None = None
     ) -> JobHandle:
+        try:
+            return self._send(job_id, members, retry_of)
+        except BusError as problem:
+            # The bus knows neither the defaults nor the types, so it may have refused another spelling of this call.
+            if problem.code != "ALREADY_EXISTS" or not job_id or (payload := self._earlier_spelling(job_id)) is None:
+                raise
+        return replace(self, payload=payload)._send(job_id, members, retry_of)
+
+    def _earlier_spelling(self, job_id: str) -> bytes | None:
+        """The payload of the job with this id, if it can be read and has the same arguments in other bytes."""
+        bus, canonical = self.task.app.bus, self.task._signature.canonical
+        with suppress(BusError, ValueError, TypeError, AttributeError):
+            if (event := _read_run(bus, *bus.job_by_id(self.task._queue().name, job_id).location)) is not None:
+                payload = event.payload or bus.resolve_payload(event).payload
+                return payload if payload != self.payload and canonical(payload) == canonical(self.payload) else None
+        return None
+
+    def _is_in_use(self, job_id: str) -> bool:
+        since = datetime.now(UTC) - JOB_ID_LIFETIME
+        jobs = self.task.app.bus.list_jobs(self.task._queue().name, job_id=job_id, since=since, limit=1, pipeline=False)
+        return next(jobs, None) is not None
+
+    def _send(self, job_id: str | None, members: list[_core.NewEvent], retry_of: JobHandle | None) -> JobHandle:
         bus, topic = self.task.app.bus, self.task._queue().name
         if self.members is None:
             return bus.submit(topic, self.payload, **self._options(job_id, retry_of))
@@ -306,6 +342,9 @@ class Call(Generic[R_co]):
             # The job with a given id may be another caller's, whose result must not count for other arguments.
             if step is None or run is None or (self.task._job_options.get("job_id") and self._differs_from(run)):
                 if _is_retry(job.event):
+                    if members and self.task._job_options.get("job_id") and self._is_in_use(job_id):
+                        # A join that is refused must not start its members.
+                        self._submit(job_id, members)
                     self._retry_members(members)
                 return "/".join(map(str, (*self._submit(job_id, members).location, job_id)))
             self._reuse_step(job, run, members)
@@ -335,7 +374,7 @@ class Call(Generic[R_co]):
         with suppress(BusError, ValueError):
             if (event := _read_run(bus, *run.location)) is not None:
                 # A join may have been stored without a digest.
-                if event.headers.get(MEMBERS_HEADER) not in (None, self._members_digest()):
+                if event.headers.get(MEMBERS_HEADER) not in (None, self._members_header()):
                     return True
                 return bool(json.loads(event.payload or bus.resolve_payload(event).payload) != json.loads(self.payload))
         return False

@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date
+from functools import cached_property
 from inspect import Parameter
 from types import UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
@@ -23,12 +24,14 @@ from .equality import check_equal
 Arguments = dict[str, Any]
 """By parameter name. `*args` is one list, and `**kwargs` are spread."""
 
+SORTED_JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True)
+
 
 class Signature:
     """The types of one job. A batched function has a list of each."""
 
     def __init__(self, name: str, function: Callable[..., Any], is_batched: bool) -> None:
-        self._name, self._signature = name, inspect.signature(function)
+        self._name, self._signature, self._is_batched = name, inspect.signature(function), is_batched
         try:
             hints = get_type_hints(function, include_extras=True)
         except NameError as problem:
@@ -161,6 +164,31 @@ class Signature:
             others.pop("job_id", None)
             self._check_known(others)
         return arguments
+
+    def canonical(self, payload: bytes) -> bytes:
+        """The same bytes for all payloads of one call, whatever the order of its dicts and the defaults it spells out."""
+        texts = self._texts(payload)
+        names = [name for name in self.names if name in texts] + sorted(texts.keys() - self._known)
+        return f"{{{','.join(texts[name] for name in names if texts[name] != self._defaults.get(name))}}}".encode()
+
+    def _texts(self, payload: bytes) -> dict[str, str]:
+        """Each argument as `"name":value`, with sorted keys."""
+        arguments = self.decode(payload, values.loads(payload))
+        # What a type cannot write without loss, such as a secret, is compared as it was sent.
+        with suppress(Invalid):
+            payload = self._encode(arguments, "sparse")
+        return {name: SORTED_JSON.encode({name: value})[1:-1] for name, value in json.loads(payload).items()}
+
+    @cached_property
+    def _defaults(self) -> dict[str, str]:
+        """The `_texts` of the defaults that a caller could send."""
+        texts: dict[str, str] = {}
+        for name, parameter in self._parameters.items():
+            if parameter.default is not parameter.empty:
+                default = self.columns([{}])[name][0] if self._is_batched else parameter.default
+                with suppress(Invalid):
+                    texts |= self._texts(self._encode({name: default}, "sparse"))
+        return texts
 
     def _check_known(self, arguments: Mapping[str, Any]) -> None:
         if not self._keywords and not self._known.issuperset(arguments):
