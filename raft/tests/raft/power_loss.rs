@@ -120,7 +120,7 @@ impl Cluster {
             let (group, proposal) = propose_to_leader(replicas, batch(b"last".to_vec())).await;
             match proposal.await {
                 // The leader was deposed before the commit.
-                Err(ProposeError::UnknownOutcome(_)) => {}
+                Err(ProposeError::NotLeader { .. } | ProposeError::UnknownOutcome(_)) => {}
                 applied => return (group, applied.unwrap()),
             }
         }
