@@ -9,6 +9,7 @@
 
 mod artifacts;
 mod create;
+mod dead_letters;
 mod existing;
 mod legacy;
 mod manifest;

@@ -86,7 +86,7 @@ features! {
     20  JobSubmitters      "The jobs of a client that may only publish record their submitter."
     20  StackedPolicies    "Bindings that add to the wider ones, and several policies for one pattern."
     20  TestEffects        "Side effects for the samples of a load test, and for the steps of an evaluation."
-    20  NewGroups          "A new worker group skips the jobs that have ended, also those of deleted groups."
+    20  NewGroups          "A new worker group replaces an idle one, and skips the jobs that have ended."
     20  MovedDeadLetters   "Open dead letters are appended again, so that retention can pass the others."
     20  UnrecordedPulses   "The raise of a rig's log from a format without open pulses opens one."
     20  PlacedKeys         "A new compacted topic without Kafka settings refuses keys outside their partition."

@@ -12,6 +12,7 @@ use arqon_sdk::Client;
 use tokio::task::block_in_place;
 
 use super::artifacts::Downloads;
+use super::dead_letters;
 use super::existing::{self, Damaged, Verification, sync_dir};
 use super::manifest::{Manifest, Partition, partition_dir_name};
 use super::segment::{Writer, batches};
@@ -104,6 +105,9 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
         manifest.add_cancelled(partition, source.cancelled(partition, span).await?);
         manifest.partitions[partition as usize].ended = Some(source.ended(partition, span.1).await?);
     }
+    if topic.class == TopicClass::Jobs.name() {
+        record_dead_letters(client, &mut manifest, &spans, progress).await?;
+    }
     manifest.store(dir)?;
     progress(Progress::Copying { events: missing });
     let mut run = Run {
@@ -146,6 +150,32 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
         damaged_files: damaged.into_iter().map(|damaged| damaged.segment.file).chain(run.downloads.repaired).collect(),
         partitions: run.manifest.partitions,
     })
+}
+
+/// Records which jobs have an open dead letter. `spans` has the offsets that each partition retains.
+async fn record_dead_letters(
+    client: &Client,
+    manifest: &mut Manifest,
+    spans: &[(u64, u64)],
+    progress: ProgressFn<'_>,
+) -> Result<(), Error> {
+    let open = dead_letters::open(client, manifest, progress).await?;
+    let mut missing_count = 0;
+    for (saved, &(start, end)) in manifest.partitions.iter_mut().zip(spans) {
+        let partition = saved.partition;
+        let first = if saved.segments.is_empty() { start } else { saved.first_offset() };
+        missing_count += open.range((partition, 0)..(partition, first)).count();
+        let letters = open.range((partition, first)..(partition, end.max(first)));
+        saved.dead_letters = letters.map(|((_, offset), reason)| (*offset, reason.clone())).collect();
+    }
+    if missing_count > 0 {
+        let topic = &manifest.topic;
+        progress(Progress::Warning(format!(
+            "the backup lacks {missing_count} open dead letters whose jobs {topic} no longer retains; save them with \
+             `arqon topic backup {topic}.dead`"
+        )));
+    }
+    Ok(())
 }
 
 /// The state of one backup run.

@@ -12,7 +12,7 @@
 //! timestamps and offsets), their provenance stamps and their records. Each batch carries its own checksums
 //! (docs/reference/format.md), and the manifest holds a SHA-256 of each segment.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
@@ -28,7 +28,7 @@ use crate::settings::TopicSettings;
 
 pub(super) const MANIFEST_NAME: &str = "manifest.json";
 const FORMAT: &str = "arqonbus-topic-backup";
-/// The version that is written. It adds [`Partition::ended`].
+/// The version that is written. It adds [`Partition::ended`] and [`Partition::dead_letters`].
 const VERSION: u32 = 6;
 /// The first version that has all settings, and promises that artifacts and joins are restored.
 pub(super) const COMPLETE_VERSION_MIN: u32 = 5;
@@ -79,6 +79,9 @@ pub struct Partition {
     /// first offset and the one after the last. Absent up to version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Vec<(u64, u64)>>,
+    /// The original offsets of the jobs that had an open dead letter at the start of the last run, with its reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dead_letters: BTreeMap<u64, String>,
     /// During a restore: the offsets of the jobs that must not run, because they may have fired.
     #[serde(skip)]
     pub fired: BTreeSet<u64>,

@@ -26,9 +26,9 @@ use tokio::task::block_in_place;
 use self::references::{References, header};
 use self::restored::Restored;
 use self::writer::{PartitionWriter, Piece, pieces};
-use super::artifacts;
 use super::manifest::{COMPLETE_VERSION_MIN, Manifest, Partition};
 use super::segment::{batches, verify};
+use super::{artifacts, dead_letters};
 use crate::settings::{Schedule, TopicSettings};
 use crate::{Control, Error, Progress, ProgressFn};
 
@@ -50,7 +50,7 @@ pub struct RestoreOptions {
     pub allow_missing: bool,
     /// Whether the jobs of an exclusive queue that may have fired run again. Otherwise they are restored as expired.
     pub refire: bool,
-    /// Whether the jobs that had ended run again. Otherwise they are restored as expired.
+    /// Whether the jobs that had ended run again. Otherwise they are restored as ended, or as dead letters.
     pub all_jobs: bool,
     /// The backups of restored queues whose jobs the follow-ups wait for, each with its new name if it has one.
     pub joined: Vec<(PathBuf, Option<String>)>,
@@ -151,6 +151,17 @@ impl Restore {
             manifest.partitions.iter_mut().for_each(|saved| saved.ended = None);
         } else if target.class == TopicClass::Jobs.name() {
             check_ended_jobs(&manifest)?;
+        }
+        if self.options.all_jobs || self.options.refire {
+            manifest.partitions.iter_mut().for_each(|saved| saved.dead_letters.clear());
+        }
+        let has_dead_letters = manifest.partitions.iter().any(|saved| !saved.dead_letters.is_empty());
+        if has_dead_letters && name == manifest.topic {
+            // Deleting a queue keeps its dead letters, and a job must not have two.
+            let kept = dead_letters::open(client, &manifest, progress).await?;
+            for Partition { partition, dead_letters, .. } in &mut manifest.partitions {
+                dead_letters.retain(|offset, _| !kept.contains_key(&(*partition, *offset)));
+            }
         }
         let mut fired = BTreeSet::new();
         // An exclusive queue has one partition.

@@ -739,6 +739,8 @@ pub struct JobStamp {
     pub payload_digest: ::core::option::Option<u32>,
     #[prost(message, optional, tag = "61")]
     pub id_parent: ::core::option::Option<JobParent>,
+    #[prost(bool, tag = "70")]
+    pub ended: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobParent {

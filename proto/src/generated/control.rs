@@ -1132,6 +1132,8 @@ pub struct QueuePass {
     pub skips: ::core::option::Option<ReplaySkips>,
     #[prost(message, optional, tag = "5")]
     pub ended: ::core::option::Option<OffsetSet>,
+    #[prost(bool, tag = "6")]
+    pub named: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetSet {
@@ -1630,6 +1632,8 @@ pub struct QueueState {
     pub skips: ::core::option::Option<ReplaySkips>,
     #[prost(uint64, tag = "20")]
     pub unmarked_end: u64,
+    #[prost(bool, tag = "30")]
+    pub named: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PriorityNext {
@@ -4219,6 +4223,8 @@ pub struct QueueStatus {
     pub jobs: u64,
     #[prost(bool, tag = "7")]
     pub paused: bool,
+    #[prost(bool, tag = "20")]
+    pub named: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterStatusRequest {}
@@ -10573,6 +10579,8 @@ pub struct AddGroupRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub all_jobs: bool,
+    #[prost(bool, tag = "4")]
+    pub named: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenJobsAnswer {

@@ -36,6 +36,13 @@ pub const DUE_HEADER: &str = "arqonbus-due-ms";
 pub const TTL_HEADER: &str = "arqonbus-ttl-ms";
 /// See the table above.
 pub const EXPIRES_HEADER: &str = "arqonbus-expires-ms";
+/// The expiry time with which a topic restore marks a job that must not run. If the job has a [`DEAD_REASON_HEADER`], it is
+/// dead-lettered instead of expired.
+pub const RESTORED_EXPIRED_MS: u64 = 1;
+/// The expiry time with which a topic restore marks a job that had ended. From format 20 on, it is stored as settled.
+pub const RESTORED_ENDED_MS: u64 = 2;
+/// Says why a job was dead-lettered.
+pub const DEAD_REASON_HEADER: &str = "arqonbus-dead-reason";
 /// See the table above.
 pub const PRIORITY_HEADER: &str = "arqonbus-priority";
 /// See the table above.

@@ -172,7 +172,7 @@ impl GroupApi {
         let group = &group;
         let calls = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
-            let request = wire::AddGroupRequest { group: placement.group, name: group.clone(), all_jobs };
+            let request = wire::AddGroupRequest { group: placement.group, name: group.clone(), all_jobs, named: true };
             self.router.call_at_leader::<AddGroup>(placement, &request).await
         });
         let are_new: Vec<bool> = stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect().await?;

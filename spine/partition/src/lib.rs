@@ -80,6 +80,7 @@ pub use self::{
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
     partition::Partition,
     pipelines::{Follower, Ownership, Trail},
+    queue::has_parallel_groups,
     queue::{Clearance, HeldLeases, PollKind, WorkReply, job_of},
     queue::{JobQuery, Operator, Receipt},
     replay::Replays,

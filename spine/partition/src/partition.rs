@@ -646,9 +646,14 @@ impl Partition {
         Ok(self.replica().machine.lock().state.jobs().firings().encode())
     }
 
-    /// Creates a worker group, and returns whether it is new here. It skips the jobs that have ended, unless `all_jobs`.
+    /// Creates a worker group by name, and returns whether it is new here. It skips the ended jobs, unless `all_jobs`.
     pub async fn add_group(&self, group: &str, all_jobs: bool) -> Result<bool, Error> {
-        self.parts.queue.add_group(group, all_jobs).await
+        self.parts.queue.add_group(group, all_jobs, true).await
+    }
+
+    /// Like [`Self::add_group`], for a group that a worker has started in another partition.
+    pub async fn add_unnamed_group(&self, group: &str) -> Result<bool, Error> {
+        self.parts.queue.add_group(group, false, false).await
     }
 
     /// The artifacts topics of other queues that have payloads of this partition's jobs.

@@ -65,6 +65,7 @@ pub(super) use self::{
 };
 pub use self::{
     composition::schedules::job_of,
+    delivery::new_groups::has_parallel_groups,
     handle::Operator,
     inspection::{held::HeldLeases, listing::JobQuery},
     leases::receipts::Receipt,

@@ -313,6 +313,7 @@ impl Replica {
             pending: queue.pending().len() as u64,
             held: queue.order().held().len() as u64,
             jobs: queue.job_count(),
+            named: queue.is_named(),
             paused: shared.state.jobs().is_paused(group),
         });
         wire::PartitionStatus {

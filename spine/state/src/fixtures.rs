@@ -635,7 +635,7 @@ fn format_14_checkpoint_matches_its_fixture() {
     use arqon_proto::wire::{QueuePass, RaiseFormatCommand, ReplaySkips};
     let skips = |count| ReplaySkips { filter_errors: count, unmet_needs: count, needs: "gpu".into(), retried: count };
     let pass = |end| {
-        let pass = QueuePass { end, start: 0, queue_id: 77, skips: Some(skips(1)), ended: None };
+        let pass = QueuePass { end, start: 0, queue_id: 77, skips: Some(skips(1)), ..Default::default() };
         commands("replay/again@7", vec![Command::Pass(pass)])
     };
     let raise = commands("", vec![Command::RaiseFormat(RaiseFormatCommand { format: 14 })]);

@@ -411,6 +411,9 @@ impl PartitionState {
         if self.format >= Feature::ExpiryIndex.format() {
             self.jobs.record_expiring(header.base_offset.0, time_ms, &jobs);
         }
+        for (index, _) in jobs.iter().filter(|(_, job)| job.ended) {
+            self.queues.settle_restored(header.base_offset.0 + index);
+        }
         let outcome = self.jobs.record(header.base_offset.0, time_ms, &jobs);
         if self.format >= Feature::DuplicateJobs.format() {
             self.jobs.record_duplicates(&outcome);
@@ -466,7 +469,7 @@ impl PartitionState {
         by_live_groups.unwrap_or_else(|| self.queues.ended.as_ref().is_some_and(|ended| ended.contains(offset)))
     }
 
-    /// Whether a live group has a queue here, or had one that was deleted.
+    /// Whether a live group has a queue here, or had one before it was deleted or the queue was restored.
     pub fn has_had_groups(&self) -> bool {
         self.queues.ended.is_some() || self.live_queues().next().is_some()
     }

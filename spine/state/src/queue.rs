@@ -115,6 +115,7 @@ impl Pending {
 pub struct Queue {
     /// Distinguishes this queue from others that had the same group name; 0 if created before queues had ids.
     id: u64,
+    is_named: bool,
     next: u64,
     settled: Offsets,
     leases: Ranges<Lease>,
@@ -171,6 +172,7 @@ impl Queue {
     fn starting_at(id: u64, offset: u64) -> Self {
         Self {
             id,
+            is_named: false,
             next: offset,
             settled: Offsets::starting_at(offset),
             leases: Ranges::default(),
@@ -197,6 +199,11 @@ impl Queue {
     /// Distinguishes this queue from others that had the same group name.
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// Whether the group was created by name, rather than by its first worker.
+    pub fn is_named(&self) -> bool {
+        self.is_named
     }
 
     /// Lowest offset that was never granted.
@@ -563,7 +570,8 @@ impl Queue {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Queues {
     groups: BTreeMap<String, Queue>,
-    /// The jobs that all live groups had settled when one of them was deleted. `None` until then.
+    /// The jobs that all live groups had settled when one of them was deleted, and those that were restored as ended.
+    /// `None` until either happens.
     pub(crate) ended: Option<Offsets>,
 }
 
@@ -603,6 +611,18 @@ impl Queues {
     /// Settles the finished jobs of an exclusive queue in the groups that fire.
     pub(crate) fn settle_finished(&mut self, fires: impl Fn(&str) -> bool, finished: &Offsets) {
         self.groups.iter_mut().filter(|(group, _)| fires(group)).for_each(|(_, queue)| queue.settle_finished(finished));
+    }
+
+    /// Settles a job that was just appended, in all live groups and in those to come.
+    pub(crate) fn settle_restored(&mut self, offset: u64) {
+        let ended = self.ended.get_or_insert_default();
+        ended.insert(offset);
+        ended.advance_floor();
+        for (_, queue) in self.groups.iter_mut().filter(|(group, _)| !group.starts_with(REPLAY_GROUP)) {
+            queue.settled.insert(offset);
+            queue.settled.advance_floor();
+            queue.any_order_end = queue.any_order_end.max(offset + 1);
+        }
     }
 
     /// Marks the pending jobs in `ranges` for which `has_fired` holds as final, unless they have ended already.
@@ -690,6 +710,7 @@ impl Queues {
                 let ended = pass.ended.as_ref().and_then(|ended| Offsets::from_message(ended).ok());
                 let new = || Queue::skipping(pass.queue_id, pass.start, &ended.unwrap_or_default());
                 let queue = self.groups.entry(group.to_owned()).or_insert_with(new);
+                queue.is_named |= pass.named;
                 queue.pass(pass.end, priorities);
                 if let Some(skips) = &pass.skips {
                     queue.skips.get_or_insert_default().include(skips);
@@ -784,12 +805,14 @@ fn encode_queue(group: &str, queue: &Queue) -> QueueState {
         skips: queue.skips.clone(),
         any_order_end: queue.any_order_end,
         unmarked_end: queue.unmarked_end,
+        named: queue.is_named,
         reports: queue.reports.values().cloned().collect(),
     }
 }
 
 fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Result<Queue, DecodeError> {
     let mut queue = Queue::starting_at(state.queue_id, state.next);
+    queue.is_named = state.named;
     queue.job_count = state.job_count;
     queue.skips.clone_from(&state.skips);
     queue.any_order_end = state.any_order_end;

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use arqon_proto::decode_stamps;
+use arqon_proto::{RESTORED_EXPIRED_MS, decode_stamps};
 
-use super::rewrite::EXPIRED_MS;
 use crate::Error;
 use crate::backup::{manifest::Partition, segment::batches};
 
@@ -22,7 +21,7 @@ pub(super) fn may_have_fired(dir: &Path, saved: &Partition) -> Result<BTreeSet<u
         for index in 0..u64::from(batch.header.record_count) {
             let job = stamps.at(index).and_then(|stamp| stamp.job.cloned()).unwrap_or_default();
             let is_copy = job.origin.is_some_and(|origin| origin.offset >= saved.first_offset());
-            if !is_copy && job.expires_ms != EXPIRED_MS && (job.join || job.due_ms <= now_ms) {
+            if !is_copy && job.expires_ms != RESTORED_EXPIRED_MS && (job.join || job.due_ms <= now_ms) {
                 fired.insert(batch.header.base_offset.0 + index);
             }
         }

@@ -12,15 +12,16 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use arqon_proto::{
-    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, EXPIRES_HEADER, JOB_ID_HEADER, JobOption, JobOptionSpec, JoinedJobs,
-    LARGE_PAYLOAD_HEADER, PAST_ARTIFACTS_HEADER, RESTORED_ID_PREFIX, RETRY_OF_HEADER, Record, TopicClass,
-    named_artifacts, parse_retry_id, retried_run, retry_headers, wire::ErrorCode,
+    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, DEAD_REASON_HEADER, EXPIRES_HEADER, JOB_ID_HEADER, JobOption,
+    JobOptionSpec, JoinedJobs, LARGE_PAYLOAD_HEADER, PAST_ARTIFACTS_HEADER, RESTORED_ENDED_MS, RESTORED_EXPIRED_MS,
+    RESTORED_ID_PREFIX, RETRY_OF_HEADER, Record, TopicClass, named_artifacts, parse_retry_id, retried_run,
+    retry_headers, wire::ErrorCode,
 };
 use arqon_sdk::Client;
 use bytes::Bytes;
 
 use super::restored::Restored;
-use super::rewrite::{EXPIRED_MS, set};
+use super::rewrite::set;
 use crate::Error;
 use crate::backup::artifacts;
 
@@ -199,11 +200,17 @@ fn rename(record: &mut Record, old: &str, new: &str) {
 fn expire(job: &mut Record, prefix: &str) {
     let references = job.headers.iter_mut().filter(|(name, _)| name.starts_with(prefix));
     references.for_each(|(name, _)| name.insert_str(0, "restored-"));
-    set(job, EXPIRES_HEADER, &EXPIRED_MS);
+    if !is_expired(job) {
+        set(job, EXPIRES_HEADER, &RESTORED_EXPIRED_MS);
+    }
 }
 
+/// Whether the job never runs. A dead letter does if it is retried.
 fn is_expired(job: &Record) -> bool {
-    header(job, EXPIRES_HEADER).is_some_and(|time_ms| time_ms.parse() == Ok(EXPIRED_MS))
+    match header(job, EXPIRES_HEADER).and_then(|time_ms| time_ms.parse().ok()) {
+        Some(RESTORED_EXPIRED_MS) => header(job, DEAD_REASON_HEADER).is_none(),
+        time_ms => time_ms == Some(RESTORED_ENDED_MS),
+    }
 }
 
 fn headers(record: &Record) -> impl DoubleEndedIterator<Item = (&str, &str)> {

@@ -5,7 +5,8 @@
 //! | a delay or TTL, relative to when the job was published | an absolute due or expiry time |
 //! | a scheduled job, and the copies written when it came due | one job id for all, and the copies are expired, so it runs once |
 //! | a cancelled job | expired, so that no worker starts it before the restore has cancelled it |
-//! | a job that has ended | expired, unless the restore is to run all jobs |
+//! | a job that has ended | an expiry time that says so, unless the restore is to run all jobs |
+//! | a job with an open dead letter | expired and with the reason, so that the broker dead-letters it |
 //! | a job that may have fired | expired, unless the restore is to fire it again |
 //! | a job id that was used again after its deduplication window | the id with a suffix, so the job is not taken for a duplicate |
 //! | a job of a fair queue that takes its submitter's turns | a fairness key for that submitter |
@@ -15,17 +16,15 @@
 use std::collections::{HashMap, VecDeque};
 
 use arqon_proto::{
-    Batch, BatchBuilder, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, JOB_ID_HEADER,
-    JobOption, JobOptionSpec, OUTCOME_HEADER, Outcome, RESTORED_ID_PREFIX, Record, RecordLimit, StampView, TTL_HEADER,
-    decode_stamps, job_id_stamp, job_stamp_of, limits, records,
+    Batch, BatchBuilder, DEAD_REASON_HEADER, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER,
+    FAIRNESS_KEY_HEADER, JOB_ID_HEADER, JobOption, JobOptionSpec, OUTCOME_HEADER, Outcome, RESTORED_ENDED_MS,
+    RESTORED_EXPIRED_MS, RESTORED_ID_PREFIX, Record, RecordLimit, StampView, TTL_HEADER, decode_stamps, job_id_stamp,
+    job_stamp_of, limits, records,
     wire::{self, JobStamp},
 };
 
 use super::timestamps::set_timestamp;
 use crate::backup::manifest::Partition;
-
-/// An expiry time that has always passed.
-pub(super) const EXPIRED_MS: u64 = 1;
 
 /// Rewrites the batches of one partition. It must be given all of them, in order.
 pub(super) struct Rewriter<'a> {
@@ -161,15 +160,20 @@ impl<'a> Rewriter<'a> {
 
         // The id alone does not stop a copy that a later restore adds after the id was forgotten.
         let is_copy = origin.is_some_and(|origin| origin.offset >= self.saved.first_offset());
-        if is_copy
-            || is_distant_duplicate
-            || self.saved.cancelled.contains(&offset)
-            || self.saved.has_ended(first)
-            || self.saved.fired.contains(&offset)
-        {
-            expires_ms = EXPIRED_MS;
+        if expires_ms == RESTORED_EXPIRED_MS {
+            // An earlier restore may have added it.
+            record.headers.retain(|(name, _)| name != DEAD_REASON_HEADER);
         }
-        if expires_ms == EXPIRED_MS || (has_expiry && expires_ms > 0) {
+        let is_withheld = is_copy || is_distant_duplicate || self.saved.cancelled.contains(&offset);
+        if let Some(reason) = self.saved.dead_letters.get(&first).filter(|_| !is_withheld) {
+            set(record, DEAD_REASON_HEADER, reason);
+            expires_ms = RESTORED_EXPIRED_MS;
+        } else if is_withheld || self.saved.fired.contains(&offset) {
+            expires_ms = RESTORED_EXPIRED_MS;
+        } else if self.saved.has_ended(first) {
+            expires_ms = RESTORED_ENDED_MS;
+        }
+        if matches!(expires_ms, RESTORED_EXPIRED_MS | RESTORED_ENDED_MS) || (has_expiry && expires_ms > 0) {
             record.headers.retain(|(name, _)| name != TTL_HEADER);
             set(record, EXPIRES_HEADER, &expires_ms);
         }

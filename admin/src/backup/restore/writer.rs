@@ -126,7 +126,7 @@ impl<'a> PartitionWriter<'a> {
         Ok(self.next - before)
     }
 
-    /// Checks that the partition is complete, and cancels the jobs that were cancelled in the backup. Idempotent.
+    /// Checks that the partition is complete, and ends the jobs that are cancelled or dead-lettered. Idempotent.
     pub(super) async fn finish(self, references: &References<'_>) -> Result<(), Error> {
         let target = &references.target;
         let partition = self.saved.partition;
@@ -142,7 +142,9 @@ impl<'a> PartitionWriter<'a> {
             let advice = "raise the retention with `arqon topic alter`, and restore under another name with --as";
             return failed(format!("retention dropped {dropped} events during the restore; {advice}"));
         }
-        let offsets = self.saved.cancelled.iter().filter_map(|offset| target.offset((partition, *offset)));
+        // The broker dead-letters a job that has a reason in its headers, whatever ends it.
+        let ended = self.saved.cancelled.iter().chain(self.saved.dead_letters.keys());
+        let offsets = ended.filter_map(|offset| target.offset((partition, *offset)));
         let offsets: Vec<u64> = offsets.filter(|offset| references.is_queue() && *offset >= self.start).collect();
         let cancel = |offset| topic.cancel(partition, offset, "retried or cancelled before the backup");
         stream::iter(offsets).map(cancel).buffer_unordered(CANCEL_WINDOW).try_collect().await

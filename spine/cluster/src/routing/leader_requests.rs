@@ -213,7 +213,10 @@ async fn pause(partition: &Partition, request: &wire::PauseRequest) -> Result<bo
 }
 
 async fn add_group(partition: &Partition, request: &wire::AddGroupRequest) -> Result<bool, Error> {
-    partition.add_group(&request.name, request.all_jobs).await
+    match request.named {
+        true => partition.add_group(&request.name, request.all_jobs).await,
+        false => partition.add_unnamed_group(&request.name).await,
+    }
 }
 
 async fn open_jobs(partition: &Partition, request: &wire::OpenJobsRequest) -> Result<Bytes, Error> {

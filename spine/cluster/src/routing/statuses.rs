@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{GroupId, NodeId, TopicClass, wire};
+use arqon_proto::{Feature, GroupId, NodeId, TopicClass, wire};
 use arqon_spine_core::{
     error::{Error, ErrorKind, error},
     operators::Operators,
@@ -15,7 +15,7 @@ use arqon_spine_core::{
     state::REPLAY_GROUP,
 };
 use arqon_spine_metadata::Topic;
-use arqon_spine_partition::Partition;
+use arqon_spine_partition::{Partition, has_parallel_groups};
 use futures_util::future::join_all;
 
 use super::{Router, has_quorum, leader_requests::AddGroup};
@@ -91,7 +91,7 @@ impl PartitionStatuses {
         by_group
     }
 
-    /// If a jobs topic has several worker groups, adds each to the partitions in which it has not had a job yet. So too if
+    /// If a jobs topic has parallel worker groups, adds each to the partitions in which it has not had a job yet. So too if
     /// keys have moved: ordered jobs then wait for the group to pass the earlier jobs, even if all have expired.
     pub async fn spread_groups(&self, topic: &Topic) {
         let statuses = self.leader_statuses(topic).await;
@@ -99,10 +99,16 @@ impl PartitionStatuses {
         let groups: BTreeSet<_> = names.filter(|group| !group.starts_with(REPLAY_GROUP)).collect();
         let mut calls = Vec::new();
         let has_moved_keys = (1..topic.key_partition_count()).contains(&topic.first_partition_count);
-        for (partition, placement) in (0..).zip(&topic.partitions).filter(|_| groups.len() > 1 || has_moved_keys) {
+        let can_replace = self.router.metadata.published().state.require_feature(Feature::NewGroups).is_ok();
+        let is_needed = statuses.iter().any(has_parallel_groups)
+            // Otherwise, two names mean that one group is replacing the other, partition by partition.
+            || if groups.len() > 1 { !can_replace } else { has_moved_keys };
+        for (partition, placement) in (0..).zip(&topic.partitions).filter(|_| is_needed) {
             let known = statuses.iter().find(|status| status.partition == partition).map_or(&[][..], |it| &it.queues);
             for name in groups.iter().filter(|name| known.iter().all(|queue| queue.group != ***name)) {
-                let request = wire::AddGroupRequest { group: placement.group, name: (*name).clone(), all_jobs: false };
+                let named = statuses.iter().flat_map(|it| &it.queues).any(|queue| queue.named && queue.group == **name);
+                let name = (*name).clone();
+                let request = wire::AddGroupRequest { group: placement.group, name, all_jobs: false, named };
                 // A partition that cannot be reached adds the group when one of its workers asks for jobs.
                 calls.push(async move { self.router.call_at_leader::<AddGroup>(placement, &request).await.ok() });
             }

@@ -4,9 +4,9 @@ use std::{cell::LazyCell, collections::BTreeSet};
 
 use arqon_proto::{
     AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, JOB_ID_HEADER,
-    JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, Offset, RETRY_OF_HEADER, RecordLimit,
-    RecordRef, Session, TopicClass, Verb, check_each_record_within, decode_stamps, job_stamp, job_stamp_of, labels_in,
-    limits, named_artifacts, parse_retry_id,
+    JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, Offset, RESTORED_ENDED_MS,
+    RETRY_OF_HEADER, RecordLimit, RecordRef, Session, TopicClass, Verb, check_each_record_within, decode_stamps,
+    job_stamp, job_stamp_of, labels_in, limits, named_artifacts, parse_retry_id,
     provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
     records, retried_run, share_of,
     wire::{ArtifactHold, JobStamp, Produce, ScheduleFiring, Stamps},
@@ -80,6 +80,7 @@ pub(crate) fn check_batch(
     let session = if let Submitter::Client(session) = submitter { session } else { None };
     let checks_ids = is_jobs_topic && !is_rewritten && !request.restores && submitter.author() == Author::Client;
     let payload_key = LazyCell::new(|| PayloadKey::of(replica).filter(|_| checks_ids));
+    let restores_ended_jobs = is_jobs_topic && request.restores && replica.guards_new_groups();
     let mut jobs = Vec::new();
     let mut timestamps = BatchTimestamps::EMPTY;
     let check_record = |index: u32, record: &RecordRef<'_>| {
@@ -101,6 +102,9 @@ pub(crate) fn check_batch(
             check_artifacts(replica, record, session).map_err(Invalid::Job)?;
         }
         let Some(mut stamp) = with_holds(replica, record, options) else { return Ok(()) };
+        if restores_ended_jobs && stamp.expires_ms == RESTORED_ENDED_MS {
+            stamp = JobStamp { ended: true, due_ms: 0, join: false, ..stamp };
+        }
         if stamp.join && !is_rewritten {
             check_join(replica, record, session).map_err(Invalid::Job)?;
             stamp.foreign_members =

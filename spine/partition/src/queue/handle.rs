@@ -536,21 +536,23 @@ impl QueueHandle {
     }
 
     /// Creates the queue of a worker group, and returns whether it is new. It skips the jobs that have ended, unless
-    /// `all_jobs` is set.
+    /// `all_jobs` is set. No new group replaces one that `is_named`.
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic or has too many groups; OVERLOADED; UNKNOWN_OUTCOME.
-    pub(crate) async fn add_group(&self, group: &str, all_jobs: bool) -> Result<bool, Error> {
+    pub(crate) async fn add_group(&self, group: &str, all_jobs: bool, is_named: bool) -> Result<bool, Error> {
         self.require_queue()?;
         let replica = &*self.replica;
         let has_had_groups = replica.machine.lock().state.has_had_groups();
+        let existed = replica.machine.lock().state.queue(group).is_some();
+        let is_named = is_named && replica.guards_new_groups();
         let ended = match has_had_groups && !all_jobs && replica.guards_new_groups() {
             true => Some(ends::ended_jobs(replica).await?.to_message()),
             false => None,
         };
         let (reply, response) = oneshot::channel();
-        self.send(Request::AddGroup(AddGroup { group: group.to_owned(), ended, reply }))?;
-        let is_new = self.outcome(response).await?;
+        self.send(Request::AddGroup(AddGroup { group: group.to_owned(), ended, is_named, reply }))?;
+        let is_new = self.outcome(response).await? && !existed;
         if is_new {
             replica.working_groups.record_creation(replica, group);
         }

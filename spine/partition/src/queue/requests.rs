@@ -257,7 +257,9 @@ pub(crate) struct AddGroup {
     pub(crate) group: String,
     /// The jobs that it skips.
     pub(crate) ended: Option<wire::OffsetSet>,
-    /// Whether the group is new.
+    /// Whether it is created by name. This also applies to a group that exists.
+    pub(crate) is_named: bool,
+    /// Whether the group is new, or newly named.
     pub(crate) reply: oneshot::Sender<Result<bool, Error>>,
 }
 

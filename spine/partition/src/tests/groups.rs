@@ -103,3 +103,34 @@ async fn a_job_that_only_one_of_two_groups_has_acknowledged_goes_to_a_new_group(
     jobs.add_group("new", false).await.unwrap();
     assert_eq!(first_jobs(&jobs, "new").await, [1]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_group_returns_as_a_new_one() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    cluster.leader(RESULTS).await;
+    put_jobs(&jobs, 1).await;
+    jobs.ack(ack(&take(&jobs, 1).await)).await.unwrap();
+    put_jobs(&jobs, 2).await;
+    assert_eq!(first_jobs(&jobs, "new").await, [1, 2]);
+    assert!(ask(&jobs, "g", 0).await.group_wait.contains("the group new has workers"));
+
+    let leases = [1, 2].map(|offset| wire::LeaseRef { offset, attempt: 1 }).to_vec();
+    jobs.ack(wire::Ack { group: "new".to_owned(), leases, ..ack(&[]) }).await.unwrap();
+    put_jobs(&jobs, 1).await;
+    assert_eq!(first_jobs(&jobs, "g").await, [3]);
+    assert_eq!(jobs.status().queues.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_was_created_by_name_is_not_replaced() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    cluster.leader(RESULTS).await;
+    put_jobs(&jobs, 1).await;
+    jobs.ack(ack(&take(&jobs, 1).await)).await.unwrap();
+    assert!(!jobs.add_group("g", false).await.unwrap());
+    put_jobs(&jobs, 1).await;
+    assert_eq!(first_jobs(&jobs, "new").await, [1]);
+    assert_eq!(take(&jobs, 1).await[0].offset, 1);
+}

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    IN_ORDER_HEADER, Record, TopicClass, decode_stamps, is_kept_by_retries,
+    DEAD_REASON_HEADER, IN_ORDER_HEADER, Record, TopicClass, decode_stamps, is_kept_by_retries,
     limits::DEAD_LETTER_COUNT_MAX,
     retry_headers,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
@@ -26,10 +26,7 @@ use crate::{
         SubmitQueue,
         records::{read_batch_containing, read_record},
     },
-    queue::{
-        ending::dead_letter_writer::REASON_HEADER,
-        leases::claims::{claims, write_leased},
-    },
+    queue::leases::claims::{claims, write_leased},
 };
 
 /// Maximum number of concurrent job writes.
@@ -196,7 +193,7 @@ impl DeadLetterAdmin {
         let stamp = stamps.as_ref().and_then(|stamps| stamps.at(offset - batch.header.base_offset.0));
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
         let mut record = Record { id: self.retry_id(offset), ..dead_letter };
-        record.headers.retain(|(name, _)| name != REASON_HEADER && is_kept_by_retries(name));
+        record.headers.retain(|(name, _)| name != DEAD_REASON_HEADER && is_kept_by_retries(name));
         let tenant = &self.replica.topic.tenant;
         let services = &self.replica.services;
         if let Some(stamp) = stamp.filter(|stamp| !services.is_topic_deleted(tenant, topic, &stamp.source.topic_id)) {

@@ -206,9 +206,9 @@ impl<'a> Granter<'a> {
 impl Granter<'_> {
     pub(crate) fn add_new_groups(&mut self, entry: &mut Entry) {
         let mut grants = None;
-        for AddGroup { group, ended, reply } in std::mem::take(&mut self.new_groups) {
+        for AddGroup { group, ended, is_named, reply } in std::mem::take(&mut self.new_groups) {
             let grants = grants.get_or_insert_with(|| Grants::new(self.replica, Vec::new(), BTreeSet::new(), &[]));
-            match grants.create_queue(&group, ended) {
+            match grants.create_queue(&group, ended, is_named) {
                 Ok(Some(pass)) => entry.add(&group, Command::Pass(pass), Waiter::Create(reply)),
                 outcome => drop(reply.send(outcome.map(|_| false))),
             }

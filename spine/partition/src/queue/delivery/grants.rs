@@ -340,14 +340,17 @@ impl<'a> Grants<'a> {
         Some(Target { queue_id: self.new_queue_id(), start: Some(log_start), floor: log_start })
     }
 
-    /// The command that creates the queue of a group, unless it has one.
+    /// The command that creates the queue of a group or marks it as named, unless that changes nothing.
     pub(crate) fn create_queue(
         &mut self,
         group: &str,
         ended: Option<wire::OffsetSet>,
+        named: bool,
     ) -> Result<Option<wire::QueuePass>, Error> {
-        let Target { queue_id, start, .. } = self.target(group).ok_or_else(|| self.too_many_groups())?;
-        Ok(start.map(|start| wire::QueuePass { end: start, start, queue_id, skips: None, ended }))
+        let Target { queue_id, start, floor } = self.target(group).ok_or_else(|| self.too_many_groups())?;
+        let was_named = self.replica.machine.lock().state.queue(group).is_some_and(|queue| queue.is_named());
+        let pass = wire::QueuePass { end: floor, start: floor, queue_id, skips: None, ended, named };
+        Ok((start.is_some() || (named && !was_named)).then_some(pass))
     }
 
     fn too_many_groups(&self) -> Error {

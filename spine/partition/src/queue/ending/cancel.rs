@@ -185,11 +185,8 @@ impl<'a> Cancellations<'a> {
         };
         let mut held = Vec::new();
         let mut is_ending = None;
-        let mut is_done = jobs.is_parked(offset);
-        let mut group_count = 0;
-        let mut done_count = 0;
+        let is_done = jobs.is_parked(offset) || shared.state.is_settled_by_groups(offset);
         for (group, queue) in shared.state.live_queues() {
-            group_count += 1;
             let pending = queue.pending().get(&offset);
             if let Some(lease) = queue.leases().get(offset) {
                 held.push((group.to_owned(), lease.attempt));
@@ -197,11 +194,8 @@ impl<'a> Cancellations<'a> {
                 held.push((group.to_owned(), pending.attempt));
             } else if pending.is_some() {
                 is_ending.get_or_insert_with(|| group.to_owned());
-            } else {
-                done_count += usize::from(queue.is_settled(offset));
             }
         }
-        is_done |= group_count > 0 && done_count == group_count;
         match is_ending {
             _ if !held.is_empty() => Plan::End(held),
             Some(group) => finalized(&group).unwrap_or(Plan::Wait(group)),

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use arqon_proto::{
-    DEAD_SCHEMA, EventType, Record,
+    DEAD_REASON_HEADER, DEAD_SCHEMA, EventType, RESTORED_EXPIRED_MS, Record,
     wire::{self, JobEndKind, Outcome},
 };
 use arqon_spine_core::{
@@ -33,8 +33,6 @@ use crate::{
     replay::Replay,
 };
 
-/// Header that says why a job was dead-lettered.
-pub(crate) const REASON_HEADER: &str = "arqonbus-dead-reason";
 /// Longest `job_id` that is repeated in a result, in bytes.
 const JOB_ID_SIZE_MAX: usize = 1_024;
 /// Maximum number of jobs written concurrently.
@@ -112,15 +110,20 @@ impl DeadLetterWriter<'_> {
                 .or_else(|| self.replica.fed_jobs.record(replay.state.number, job.offset))
         });
         // The state forgets where a job came from once all groups have settled it, but a later group can still get it.
-        let (record, origin) = match in_memory {
-            Some(record) => (record, None),
-            None => {
-                (read_record(self.replica, job.offset).await?, read_job_stamp(self.replica, job.offset).await?.origin)
-            }
+        let (mut record, stamp) = match in_memory {
+            Some(record) => (record, wire::JobStamp::default()),
+            None => (read_record(self.replica, job.offset).await?, read_job_stamp(self.replica, job.offset).await?),
         };
-        let first = origin.map(|origin| origin.first);
+        let first = stamp.origin.map(|origin| origin.first);
+        let is_restored = stamp.expires_ms == RESTORED_EXPIRED_MS && replay.is_none();
+        let restored_reason =
+            record.headers.extract_if(.., |(name, _)| is_restored && name == DEAD_REASON_HEADER).last();
         let end = self.end_of(job);
         let (outcome, reason) = match end {
+            _ if let Some((_, reason)) = restored_reason => {
+                self.write_dead_letter(job, first, &record, &reason).await?;
+                (Outcome::DeadLettered, format!("DEAD_LETTERED: {reason}"))
+            }
             Some(end) => match end.kind() {
                 JobEndKind::Stranded => {
                     if ends::has_result(self.replica, job.offset).await? {
@@ -232,7 +235,7 @@ impl DeadLetterWriter<'_> {
     fn dead_record(&self, job: &EndedJob, record: &Record, reason: &str) -> Record {
         let plain = Record { id: self.derived_id(job, "dead"), ..record.clone() };
         let mut marked = plain.clone();
-        marked.headers.push((REASON_HEADER.to_owned(), reason.to_owned()));
+        marked.headers.push((DEAD_REASON_HEADER.to_owned(), reason.to_owned()));
         if marked.check().is_ok() { marked } else { plain }
     }
 

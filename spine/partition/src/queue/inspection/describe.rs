@@ -1,7 +1,7 @@
 //! Builds the status of a job from the log and the applied state.
 
 use arqon_proto::{
-    JOB_ID_HEADER, limits,
+    JOB_ID_HEADER, RESTORED_EXPIRED_MS, limits,
     wire::{JobDescription, JobProgress, JobStamp, JobState},
 };
 use arqon_spine_core::{
@@ -73,14 +73,12 @@ async fn describe_at(replica: &Replica, first: u64, current: u64) -> Result<JobD
 
 /// Those of these jobs, by current offset, of which the log shows that they never fired. Any other may have (ADR 42).
 pub(crate) async fn unfired(replica: &Replica, jobs: &[u64]) -> Result<Vec<u64>, Error> {
-    /// The expiry time with which a topic restore marks the jobs that must not run again.
-    const RESTORED_EXPIRY_MS: u64 = 1;
     replica.confirm_leader().await?;
     let retained = replica.log_start().0..replica.group.readable().borrow().next_offset.0;
     let recoveries = replica.settings().recoveries;
     let mut unfired = Vec::new();
     for &job in jobs.iter().take(limits::JOB_LIST_COUNT_MAX as usize) {
-        if retained.contains(&job) && read_job_stamp(replica, job).await?.expires_ms != RESTORED_EXPIRY_MS {
+        if retained.contains(&job) && read_job_stamp(replica, job).await?.expires_ms != RESTORED_EXPIRED_MS {
             unfired.push(job);
         }
     }

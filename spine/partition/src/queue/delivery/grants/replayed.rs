@@ -91,7 +91,7 @@ impl Grants<'_> {
         if skips.is_some() || next >= known.max(last) + SKIPPED_COUNT_MIN || (next >= replay.end && known < replay.end)
         {
             let queue_id = candidates.target.queue_id;
-            let pass = wire::QueuePass { end: next, start: replay.first, queue_id, skips, ended: None };
+            let pass = wire::QueuePass { end: next, start: replay.first, queue_id, skips, ..Default::default() };
             self.skipped.passes.push((replay.group.clone(), pass));
         }
         out
