@@ -501,6 +501,39 @@ fn a_restore_runs_only_the_jobs_that_had_not_ended() {
     cluster.stop();
 }
 
+#[test]
+fn finished_jobs_and_open_dead_letters_are_restored_as_such() {
+    let (cluster, folder) = queues();
+    let backup = Backup(folder.path().join("backup"));
+    let states = |queue: &str| {
+        let jobs = documents(&mut cluster.arqon(&["job", "list", queue, "--json"]), b"");
+        let mut states = Vec::from_iter(jobs.iter().map(|job| format!("{} {}", job["job_id"], job["state"])));
+        states.sort();
+        states.join(", ").replace('"', "")
+    };
+    let dead_letters = |queue: &str| documents(&mut cluster.arqon(&["dead", "list", queue, "--json"]), b"").len();
+    json_of(&cluster, "publish a.jobs --job-id done", "done");
+    work(&cluster, "a", 1);
+    json_of(&cluster, "publish a.jobs --job-id dead", "dead");
+    printed(&cluster, "work a.jobs --group g --exec false --until-empty", 0);
+    printed(&cluster, "consume a.results --from earliest --limit 2", 0);
+    json_of(&cluster, "publish a.jobs --job-id open", "open");
+    backup.run(&cluster, "a.jobs");
+    for _ in 0..2 {
+        backup.restore(&cluster, "c.jobs");
+        assert_eq!(states("c.jobs"), "dead done, done done, open waiting");
+        assert_eq!(dead_letters("c.jobs"), 1);
+    }
+    assert_eq!(json_of(&cluster, "dead retry c.jobs --yes", "")["count"], 1);
+    let results = work(&cluster, "c", 2);
+    assert!(results.lines().any(|line| line == "dead") && !results.contains("EXPIRED"), "{results}");
+
+    printed(&cluster, "topic delete a.jobs --yes", 0);
+    backup.restore(&cluster, "a.jobs");
+    assert_eq!(dead_letters("a.jobs"), 1, "the original was kept");
+    cluster.stop();
+}
+
 /// Runs the waiting jobs of a queue, and returns all its results.
 fn work(cluster: &Cluster, queue: &str, count: usize) -> String {
     printed(cluster, &format!("work {queue}.jobs --group g --exec cat --limit {count}"), 0);
@@ -536,7 +569,7 @@ fn the_stored_backup_of_version_6_is_restored() {
     let backup = Backup(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/topic-backup-v6"));
     assert_eq!(backup.restore(&cluster, "open.jobs")["paused_schedules"], json!(["nightly"]));
     printed(&cluster, "work open.jobs --group g --exec cat --limit 2", 0);
-    assert!(printed(&cluster, "job show open.jobs/0/0", 0).contains("expired"));
+    assert!(printed(&cluster, "job show open.jobs/0/0", 0).contains("it has no result"));
     backup.restore_all_jobs(&cluster, "all.jobs");
     assert_eq!(work(&cluster, "all", 3), "model\nmember\nmerge\n");
     cluster.stop();

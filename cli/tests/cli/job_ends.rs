@@ -218,7 +218,7 @@ fn a_worker_under_another_group_name_runs_no_finished_job() {
     let run = |group: &str| text(&cluster, &format!("work a.jobs --group {group} --until-empty --exec cat"), "");
     text(&cluster, "publish a.jobs", "1\n2\n3\n");
     assert_eq!(run("script").matches(": done").count(), 3);
-    for group in ["renamed", "renamed-again"] {
+    for group in ["renamed", "script"] {
         text(&cluster, "publish a.jobs", "job\n");
         assert_eq!(run(group).matches(": done").count(), 1, "{group}");
     }

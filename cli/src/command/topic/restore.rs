@@ -31,7 +31,7 @@ pub struct RestoreArgs {
     /// Accept jobs whose artifacts or joined jobs are not in the backup; those that cannot run are restored as expired
     #[arg(long)]
     allow_missing: bool,
-    /// Also run the jobs that had ended before the backup, instead of restoring them as expired
+    /// Also run the jobs that had finished or were dead-lettered before the backup
     #[arg(long)]
     all_jobs: bool,
     /// Run the jobs of an exclusive queue that may have fired, instead of restoring them as expired

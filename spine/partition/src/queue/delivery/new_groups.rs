@@ -121,7 +121,8 @@ async fn decide(replica: &Replica, group: &str) -> Decision {
     }
     let local = replica.status();
     let are_parallel = leaders.iter().chain([&local]).any(has_parallel_groups);
-    let rival = match leaders.iter().flat_map(live_queues).any(|queue| queue.group == group) {
+    let has_started_elsewhere = leaders.iter().flat_map(live_queues).any(|queue| queue.group == group);
+    let rival = match has_started_elsewhere {
         true if are_parallel => None,
         true => local_rival(),
         false => local_rival().or_else(|| leaders.into_iter().flat_map(|leader| leader.working_groups).find(is_rival)),
