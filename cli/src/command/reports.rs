@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 use arqon_admin::Progress;
 use arqon_compare::{Decision, PathStatus, ReasonKind, html, junit, markdown, terminal};
 use arqon_replay::Diff;
-use arqon_sdk::OutputFile;
 use serde_json::{Value, json};
 
-use crate::files::file_failed;
+use crate::files::{file_failed, write_secret};
 use crate::progress::warn;
 use crate::{Failure, output};
 
@@ -83,8 +82,8 @@ pub(super) fn add_warning(diff: &mut Diff, warning: String) {
     diff.about.warnings.push(warning);
 }
 
+/// A report quotes payloads. It is written in place, because a CI system may have created the file.
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-    let file = created.and_then(|()| OutputFile::create_private(path));
-    file.and_then(|file| file.commit_with(text.as_bytes())).map_err(|error| file_failed(path, &error))
+    path.parent().map_or(Ok(()), fs::create_dir_all).map_err(|error| file_failed(path, &error))?;
+    write_secret(path, text.as_bytes())
 }
