@@ -410,6 +410,35 @@ fn an_export_has_queue_settings_and_schedules() {
 }
 
 #[test]
+fn what_is_paused_in_an_export_starts_paused() {
+    let site = Site::start();
+    let other = Site::start();
+    let circuit = ("Circuit", "c", "{edges: [{name: e, from: a, to: a.jobs}, {name: f, from: a, to: b.jobs}]}");
+    site.declare(&[("Topic", "a", "{}"), ("Topic", "a.jobs", "{}"), ("Topic", "b.jobs", "{}"), circuit]);
+    site.apply("");
+    succeed(&mut site.arqon("group create b.jobs mail"), b"");
+    for line in ["queue pause a.jobs", "queue pause b.jobs --group mail", "circuit pause c e", "export out"] {
+        succeed(&mut site.arqon(line), b"");
+    }
+    let text = |file: &str| fs::read_to_string(site.path(file)).unwrap();
+    assert!(text("out/topics/a.jobs.yaml").contains("start_paused: true"));
+    assert!(text("out/topics/b.jobs.yaml").contains("start_paused_groups: mail"));
+    assert_eq!(text("out/circuits/c.yaml").matches("start_paused: true").count(), 1);
+
+    let apply = || succeed(other.arqon("apply -f").arg(site.path("out")), b"");
+    apply();
+    succeed(&mut other.arqon("export out"), b"");
+    assert_eq!(files(&other.path("out")), files(&site.path("out")));
+    assert!(apply().ends_with("no changes\n"));
+
+    succeed(&mut other.arqon("publish a.jobs"), b"job\n");
+    for line in ["queue resume a.jobs", "circuit resume c"] {
+        succeed(&mut other.arqon(line), b"");
+    }
+    assert!(apply().ends_with("no changes\n"), "what was resumed stays so");
+}
+
+#[test]
 fn a_cron_step_beyond_its_field_is_refused() {
     let site = Site::start();
     site.declare(&[("Topic", "a.jobs", "{schedules: [{name: s, cron: '*/90 * * * *'}]}")]);

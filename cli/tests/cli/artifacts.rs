@@ -29,6 +29,7 @@ fn a_command_can_download_the_artifact_of_its_job() {
     let get = ["artifact", "get", &name, "--out", target.to_str().unwrap()];
     succeed(&mut cluster.arqon(&get), b"");
     assert!(fs::read(&target).unwrap() == content);
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&target.metadata().unwrap()) & 0o077, 0);
     let other = name.trim().rsplit_once(':').unwrap().0.to_owned() + ":" + &"0".repeat(64);
     let error = fail(&mut cluster.arqon(&["artifact", "get", &other]), b"", 1);
     assert!(error.contains("DAMAGED"), "{error}");

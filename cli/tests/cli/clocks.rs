@@ -75,3 +75,29 @@ async fn events_job_ids_revocations_and_schedules_survive_wrong_clocks() {
     }
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edge_skips_a_duplicate_whose_id_the_queue_has_forgotten() {
+    let mut cluster = Cluster::start(1).await;
+    for line in ["topic create a.jobs --partitions 1", "topic create log --partitions 1"] {
+        succeed(&mut administer(&cluster, line), b"");
+    }
+    let manifest = "apiVersion: arqonbus/v1\nkind: Circuit\nmetadata: {name: c}\n\
+                    spec: {edges: [{name: e, from: a.jobs, to: log, start_paused: true}]}\n";
+    succeed(&mut administer(&cluster, "circuit apply -f -"), manifest.as_bytes());
+    let is_known = |cluster: &Cluster, id: &str| {
+        let line = format!("publish a.jobs --json --job-id {id}");
+        documents(&mut administer(cluster, &line), id.as_bytes())[0]["was_there"] == true
+    };
+    assert!(!is_known(&cluster, "first") && is_known(&cluster, "first"));
+
+    cluster.reboot_with_clocks_ahead(MONTH_MS / 15).await;
+    let problem = wait_for_problem(&cluster, "time");
+    succeed(&mut administer(&cluster, &format!("{} --yes", next_step(&problem))), b"");
+    assert!(!is_known(&cluster, "second") && !is_known(&cluster, "first") && !is_known(&cluster, "last"));
+    assert_eq!(stored(&cluster, "log"), "");
+    succeed(&mut administer(&cluster, "circuit resume c"), b"");
+    eventually("the edge catches up", TIMEOUT, || stored(&cluster, "log").contains("last"));
+    assert_eq!(stored(&cluster, "log"), "first\nsecond\nfirst\nlast\n");
+    cluster.shutdown().await;
+}

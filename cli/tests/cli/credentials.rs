@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use crate::running::{Cluster, arqon, documents, eventually, fail, run, succeed};
+use crate::running::{Cluster, administer, arqon, documents, eventually, fail, run, succeed};
 
 /// Generous, even for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -100,4 +100,20 @@ fn an_invalid_or_world_readable_token_file_is_reported() {
     let output = run(&mut arqon(&[&["token", "--key", &signing.display().to_string()][..], &who].concat()), b"");
     assert!(String::from_utf8(output.stderr).unwrap().contains("token.pem"), "the signing key, too");
     cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_fails_until_every_node_has_confirmed_it() {
+    let mut cluster = arqon_test_cluster::Cluster::start(3).await;
+    cluster.stop(2).await;
+    let revoke = |cluster: &arqon_test_cluster::Cluster| run(&mut administer(cluster, "token revoke --id lost"), b"");
+    eventually("the revocation is stored", arqon_test_cluster::TIMEOUT, || {
+        let output = revoke(&cluster);
+        assert_eq!((output.status.code(), output.stdout.is_empty()), (Some(1), true));
+        String::from_utf8_lossy(&output.stderr).contains("node 3 may accept the token")
+    });
+    assert!(succeed(&mut administer(&cluster, "token revoked"), b"").contains("lost"));
+    cluster.restart(2).await;
+    eventually("all nodes confirm it", arqon_test_cluster::TIMEOUT, || revoke(&cluster).status.success());
+    cluster.shutdown().await;
 }

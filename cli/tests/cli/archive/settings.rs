@@ -56,6 +56,27 @@ fn a_changed_key_is_reported_and_up_restores_with_the_right_one() {
 }
 
 #[test]
+fn up_accepts_its_own_archive_without_its_logs() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("bus");
+    configure(&data, 1, "../archive", "");
+    let cluster = Cluster::start(1, &data);
+    wait_for_backup(|| status(&cluster));
+    cluster.stop();
+    fs::remove_dir_all(data.join("logs")).unwrap();
+
+    let up = |archive: &str| {
+        let mut command = arqon(&["up", "--json", "--data", "bus", "--archive", archive]);
+        command.current_dir(folder.path());
+        command
+    };
+    let error = fail(&mut up("other"), b"", 1);
+    assert!(error.contains("already has the archive"), "{error}");
+    let (_up, ready) = Role::start(&mut up("archive"));
+    assert!(ready["server"].is_string(), "{ready}");
+}
+
+#[test]
 fn apply_sets_the_local_retention_and_leaves_an_omitted_one() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));

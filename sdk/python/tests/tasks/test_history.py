@@ -41,6 +41,7 @@ def test_each_job_has_one_row_however_it_ended(bus, local_bus, jobs, tmp_path):
     assert (table.error[1], table.attempts[0], table.retry_of[6], table.version[0]) == ("first", 1, 2, "4")
     assert table.run_seconds[0] > 0 and table.wait_seconds[0] > 0
     history.to_parquet(tmp_path / "jobs.parquet")
+    assert (tmp_path / "jobs.parquet").stat().st_mode & 0o077 == 0
     assert polars.read_parquet(tmp_path / "jobs.parquet").equals(polars.DataFrame(history))
     assert duckdb.sql("select count(*) from history").fetchall() == [(7,)]
     retried = datetime.fromtimestamp(next(bus.list_jobs(jobs)).time_ms / 1_000, UTC)
