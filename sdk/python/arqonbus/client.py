@@ -442,9 +442,9 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         The rest of a sweep with a length is submitted when the client is closed, the program exits or the calling
         handler returns, unless an exception causes that.
 
-        It also recomputes the stored results of other operator versions than that of its first new result, or than
-        `operator_version`. With `operator_version="*"`, it reuses those of any version. Only an explicit version runs
-        a handler with `replay_safe=False` again.
+        With `operator_version`, it also recomputes the stored results of other versions, and with `"*"` it reuses them.
+        By default, a result of another version than that of its first new result becomes an `Invalid` error, unless
+        its handler declares `replay_safe=False`.
 
         On an exclusive queue, a point that may have fired keeps its outcome for as long as its job is retained, unless
         `refire` is set. `Sweep.may_have_fired` counts such points.

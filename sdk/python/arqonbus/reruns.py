@@ -11,6 +11,9 @@ from .errors import BusError
 from .handles import HANDOVER_HEADER, HANDOVER_SCHEMA
 from .resumption import Gather, Location
 
+Safety = Mapping[str, bool | None]
+"""The `replay_safe` of the tasks that the caller knows, by queue. `None` if it is not declared."""
+
 RESTORED_EXPIRY_MS = 1
 """The expiry time that a restore gives to the jobs that must not run."""
 
@@ -29,14 +32,14 @@ def _calls_of(result: _core.Event) -> dict[str, Any]:
 
 
 async def has_unsafe_step(
-    gather: Gather, client: _core.Client, run: Location, own: _core.Event | None, unsafe_by_topic: Mapping[str, bool]
+    gather: Gather, client: _core.Client, run: Location, own: _core.Event | None, safety: Safety
 ) -> bool:
     """Whether an ended run, or a step, member or job that it has started, is declared `replay_safe=False`.
 
-    `own` is the run's own result, if that is known. `unsafe_by_topic` has the tasks that the caller knows. Raises
-    `BusError` if it finds no such step, but could not look at all.
+    `own` is the run's own result, if that is known. Raises `BusError` if it finds no such step, but does not know that
+    all are declared `replay_safe=True`.
     """
-    search = _Search(gather, client, unsafe_by_topic)
+    search = _Search(gather, client, safety)
     search.open.append((run, own))
     seen = set()
     while search.open and not search.has_found:
@@ -53,16 +56,16 @@ async def has_unsafe_step(
 
 
 class _Search:
-    def __init__(self, gather: Gather, client: _core.Client, unsafe_by_topic: Mapping[str, bool]) -> None:
-        self._gather, self._client, self._unsafe_by_topic = gather, client, unsafe_by_topic
+    def __init__(self, gather: Gather, client: _core.Client, safety: Safety) -> None:
+        self._gather, self._client, self._safety = gather, client, safety
         self.open: list[tuple[Location, _core.Event | None]] = []
         self.has_found = False
         self.gap: str | None = None
-        """Why some job could not be looked at."""
+        """Why some job is not known to be safe."""
 
     async def visit(self, job: Location, result: _core.Event | None) -> None:
         topic = job[0]
-        if self._unsafe_by_topic.get(topic):
+        if self._safety.get(topic) is False:
             self.has_found = True
             return
         if result is None:
@@ -72,8 +75,10 @@ class _Search:
         for call in calls.get("calls", ()):
             if call["topic"].endswith(".jobs") and not call.get("is_handover"):
                 self._add_side_call(call["topic"], call.get("position"))
-        if result._calls is None and result.job_error is None and topic not in self._unsafe_by_topic:
-            self.set_gap(topic, f"the worker of {topic} does not record its declaration")
+        if topic not in self._safety:
+            self.set_gap(topic, f"the caller does not know whether the worker of {topic} is replay_safe")
+        elif self._safety[topic] is None:
+            self.set_gap(topic, f"the task of {topic} does not declare replay_safe")
         elif "problem" in calls:
             self.set_gap(topic, f"{topic} has not recorded which jobs it has submitted")
         if result.schema == HANDOVER_SCHEMA and (reference := result.headers.get(HANDOVER_HEADER)):
@@ -84,7 +89,7 @@ class _Search:
                 await self._add_members(step)
 
     def _add_side_call(self, topic: str, position: list[int] | None) -> None:
-        if self._unsafe_by_topic.get(topic):
+        if self._safety.get(topic) is False:
             self.has_found = True
         elif position is not None:
             self.open.append(((topic, position[0], position[1]), None))
@@ -92,8 +97,8 @@ class _Search:
             self.set_gap(topic, f"its jobs in {topic} cannot be found")
 
     def set_gap(self, topic: str, reason: str) -> None:
-        """A gap does not matter at a task of an app that declares no task unsafe."""
-        if topic not in self._unsafe_by_topic or any(self._unsafe_by_topic.values()):
+        """A gap does not matter at a task of an app that declares all of its tasks safe."""
+        if topic not in self._safety or not all(self._safety.values()):
             self.gap = reason
 
     async def _result_of(self, job: Location) -> _core.Event:

@@ -154,9 +154,8 @@ class SweepBase(ABC):
         self._awaits_version = name is not None and operator_version is None and not queue.exclusive
         """Whether the first new result is yet to show which operator version runs the jobs."""
         self._may_repeat_effects = operator_version is not None
-        """Whether the caller has named the version, so that steps with `replay_safe=False` may run again."""
-        self._unsafe_by_topic: Mapping[str, bool] = {}
-        """For the queues of the tasks that the caller knows: whether they declare `replay_safe=False`."""
+        """Whether the caller has named the version, so that steps that are not `replay_safe` may run again."""
+        self._safety: reruns.Safety = {}
         self._reused: deque[ReusedResult] = deque()
         """They wait for that version, since those of another are recomputed."""
         self._is_exclusive, self._refire = queue.exclusive, refire
@@ -352,7 +351,7 @@ class SweepBase(ABC):
             return False
         own = None if isinstance(ended, str) or self._is_from_later_step(ended, run) else ended
         try:
-            return await reruns.has_unsafe_step(self._all, self._client, (self.topic, *run), own, self._unsafe_by_topic)
+            return await reruns.has_unsafe_step(self._all, self._client, (self.topic, *run), own, self._safety)
         except BusError as problem:
             raise Invalid(
                 f"{self.topic}/{run[0]}/{run[1]} has a result of another version, and running it again may repeat side "

@@ -150,7 +150,7 @@ def submit(
     sweep._may_repeat_effects = is_version_named
     # The app may have a later definition of this task.
     known = [*task.app.tasks.values(), task]
-    sweep._unsafe_by_topic = {it.topic: it._options.get("replay_safe") is False for it in known}
+    sweep._safety = {it.topic: it._options.get("replay_safe") for it in known}
     if may_exist:
         run_blocking(sweep._list_earlier_jobs())
     try:

@@ -122,7 +122,8 @@ class Task(Generic[P, R_co, Direct_co]):
         An item is the first argument, a tuple or dict of the arguments, a `Call`, or a DataFrame's row. Several
         iterables give one argument each. Repeating a map with a `name` runs only what is new, has failed, or was
         answered by another version than the current one or `operator_version`. With `operator_version="*"`, it reuses
-        the results of any version. Only an explicit version runs a step with `replay_safe=False` again.
+        the results of any version. Only an explicit version runs a finished step again that is not `replay_safe`:
+        without one, `replay_safe=False` keeps its result, and an undeclared step raises `Invalid`.
         """
         if isinstance(items, str | bytes | Mapping):
             raise Invalid(

@@ -169,7 +169,9 @@ def test_a_named_sweep_does_not_mix_versions(bus: BusClient, jobs: str, caplog: 
     assert caplog.text.count(f"sweep 'diode' on {jobs} mixes operator versions 1, 2") == 1
 
     caplog.clear()
-    for version in (None, None, "2"):
+    refused = [point.error for point in bus.map(jobs, parameters, name="diode")]
+    assert ['pass operator_version="2"' in str(error) for error in refused] == [True, True, False]
+    for version in ("2", None, "2"):
         sweep = bus.map(jobs, parameters, name="diode", operator_version=version)
         assert [point.json() for point in sweep] == [{"y": 2}] * 3
     assert len(list(bus.consume(jobs.replace(".jobs", ".results"), stop_at_end=True))) == 5
@@ -180,7 +182,7 @@ def test_a_named_sweep_does_not_mix_versions(bus: BusClient, jobs: str, caplog: 
 
     serve(bus, jobs, lambda _, job: {"y": 4}, version="4")
     longer = bus.map(jobs, [*parameters, {"x": 3}], name="diode", under_way=2)
-    assert [point.json() for point in longer] == [{"y": 4}] * 4
+    assert ['pass operator_version="4"' in str(point.error) for point in longer] == [True, True, True, False]
 
 
 def test_a_named_sweep_finds_jobs_whose_ids_the_bus_has_forgotten(

@@ -1,4 +1,4 @@
-"""A repeated map does not repeat declared side effects, or the jobs that had ended before a restore."""
+"""A repeated map does not repeat side effects, or the jobs that had ended before a restore."""
 
 import pytest
 
@@ -6,23 +6,23 @@ from arqonbus import BusClient, Call, Invalid, NoResult
 
 
 def define(app, version, way, runs, **declaration):
-    """Starts a task that reaches `mail` in the given way, and returns it."""
+    """Starts a safe task that reaches `mail` in the given way, and returns it."""
 
     @app.task(version=version, **declaration)
     def mail(to: str) -> Call[str]:
         runs.append(to)
         return finish.call([to])
 
-    @app.task(version=version)
+    @app.task(version=version, replay_safe=True)
     def finish(values: list[str]) -> str:
         assert "broken" not in values or version != "1"
         return version
 
-    @app.task(version=version)
+    @app.task(version=version, replay_safe=True)
     def relay(to: str) -> Call[str]:
         return mail.call(to)
 
-    @app.task(version=version)
+    @app.task(version=version, replay_safe=True)
     def decide(to: str) -> Call[str] | str:
         if way == "submit":
             relay.submit(to).result()
@@ -51,9 +51,20 @@ def test_an_unsafe_step_runs_again_only_for_a_named_version(app, way, declaring)
 
 
 @pytest.mark.parametrize("way", ["handover", "join", "submit", "map"])
-def test_undeclared_steps_are_recomputed(app, way):
+def test_safe_steps_are_recomputed(app, way):
     for version in "12":
-        assert define(app, version, way, []).map(["ann"], name="jan").results() == [version]
+        assert define(app, version, way, [], replay_safe=True).map(["ann"], name="jan").results() == [version]
+
+
+@pytest.mark.parametrize("way", ["handover", "join", "submit", "map"])
+def test_an_undeclared_step_runs_again_only_for_a_named_version(app, way):
+    runs = []
+    define(app, "1", way, runs).map(["ann"], name="jan").results()
+    decide = define(app, "2", way, runs)
+    with pytest.raises(Invalid, match='pass operator_version="2"'):
+        decide.map(["ann"], name="jan")
+    assert (decide.map(["ann"], name="jan", operator_version="*").results(), runs) == (["1"], ["ann"])
+    assert (decide.map(["ann"], name="jan", operator_version="2").results(), runs) == (["2"], ["ann", "ann"])
 
 
 def test_a_pipeline_that_failed_after_an_unsafe_step_is_resumed(app):

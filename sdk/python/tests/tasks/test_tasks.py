@@ -201,7 +201,7 @@ def test_a_repeated_map_runs_what_is_new_failed_or_of_another_version(app):
     broken.clear()
     first.map(range(4), name="run")
     assert (first.attach("run").results(), sorted(ran[3:])) == ([0, 1, 4, 9], [1, 3])
-    second = app.task(square, version="2")
+    second = app.task(square, version="2", replay_safe=True)
     app.start()
     second.map(range(4), name="run", operator_version="*").results()
     app.task(square, version="2", replay_safe=False).map(range(4), name="run").results()
