@@ -14,7 +14,7 @@ from .connection import Connection, logger, target_of
 from .errors import Invalid
 
 TICK_SECONDS = 0.25
-READS = {"list_circuits", "describe_circuit", "replay_status", "diff", "canary"}
+READS = {"list_circuits", "describe_circuit", "replay_status", "diff", "canary", "live_workers"}
 """The operations that a replayed job may run."""
 
 

@@ -76,9 +76,9 @@ def _plain(change: QueueChange) -> dict[str, Any]:
 
 
 def declare_queue(
-    connection: Connection, topic: str, change: QueueChange | None, **task: str | None
+    connection: Connection, topic: str, change: QueueChange | None, **task: Any
 ) -> _core.Pending[_core.Topic]:
-    """Like `configure_queue`, and records the `app`, `settings` or `cron` of the queue's task."""
+    """Like `configure_queue`, and records the `app`, `settings`, `cron` or `is_reserved` of the queue's task."""
     return _core.declare_queue(connection.core, topic, None if change is None else _plain(change), **task)
 
 

@@ -19,8 +19,11 @@ from ..operator import OperatorOptions, check_app
 from ..worker import labels_of
 from .calls import Call
 from .handler import Handler
-from .options import TaskOptions, apply, check, check_attempts, subscribe_options
+from .options import Record, TaskOptions, apply, check, check_attempts, subscribe_options
+from .origins import origin_of
+from .ownership import admit_unnamed
 from .release import apply_when_live
+from .takeover import take_over_when_alone
 from .task import Task
 
 P = ParamSpec("P")
@@ -176,6 +179,7 @@ class App:
             operator.start()
             self._running[task] = operator
         apply_when_live(operators)
+        take_over_when_alone(self, operators, replays)
 
     def _member(self, concurrency: int | None, offers: Mapping[str, float], pool: str | None) -> Member | None:
         if concurrency is None and not offers and pool is None:
@@ -249,11 +253,15 @@ class App:
         if (queue := task._queue()).exclusive:
             message = f"{queue.name} is exclusive, and a task records no pulses; use a handler with `job.fire`"
             raise Invalid(message, "INVALID", field="topic")
+        task_options = {"name", *task._options}
         # A candidate must not change the live queue. For a named app, only the bus knows whether it is one.
         if self.name or options.get("replays") != "only":
             check_attempts(queue, task._options)
+            origin = origin_of(task)
+            task_options.add(Record.of_code(task._options, origin).label)
             if not self.name:
-                apply(self.bus, task.name, queue.name, task._options)
+                admit_unnamed(self.bus, queue)
+                apply(self.bus, task.name, queue.name, task._options, origin)
         is_batched, is_async = "batch_size" in options, inspect.iscoroutinefunction(task.function)
         parallelism = task._options.get(
             "parallelism", 1 if is_batched else COROUTINE_COUNT if is_async else thread_count
@@ -269,7 +277,7 @@ class App:
         if options.get("replay_safe") is False:
             registration["capabilities"] = [REPLAY_UNSAFE_CAPABILITY]
         # A release reads which options the code declares.
-        declared: dict[str, Any] = {"task_options": sorted({"name", *task._options})}
+        declared: dict[str, Any] = {"task_options": sorted(task_options)}
         operator.register_operator(task.name, task.name, **registration, **declared)
         if self.name:
             operator._operator.declare_app_topics([known.topic for known in self.tasks.values()])

@@ -6,10 +6,11 @@ import json
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Literal, cast
+from hashlib import sha256
+from typing import Any, Literal, NamedTuple, cast
 
 from .._core import Topic
-from .._effects import guarded, has_effects
+from .._effects import guarded
 from ..capacity.claims import amounts_of
 from ..client import BusClient
 from ..connection import logger
@@ -18,6 +19,8 @@ from ..event import JobOptions, Seconds, new_event
 from ..operator import check_subscription
 from ..queues import QueueChange, declare_queue, normalized
 from ..schedules import CatchUp, Overlap
+from .origins import ScheduleOrigin
+from .ownership import check_unnamed, claim
 
 ATTEMPTS_MIN = 5
 """A job also uses an attempt when its worker dies, so a queue allows more than `retries` may need."""
@@ -144,32 +147,41 @@ def _removable(settings: Mapping[str, Any]) -> dict[str, Any]:
     return {field: value for field, value in settings.items() if QUEUE_DEFAULTS.get(field, value) != value}
 
 
+class Record(NamedTuple):
+    """What a task's code declares, as its queue stores it."""
+
+    settings: str
+    """A JSON object: the limits and, with a schedule, its options and origin."""
+    cron: str
+
+    @staticmethod
+    def of_code(options: TaskOptions, origin: ScheduleOrigin | None) -> Record:
+        settings = _removable(_queue_settings(options))
+        if "schedule" in options:
+            settings |= {"origin": origin, **_pick(options, "zone", "overlap", "catch_up")}
+        return Record(json.dumps(settings, sort_keys=True), options.get("schedule", ""))
+
+    @staticmethod
+    def of_queue(queue: Topic) -> Record | None:
+        _, settings, cron = queue._task
+        return Record(settings, cron) if settings else None
+
+    @property
+    def label(self) -> str:
+        """Marks the workers that declare it, among the task options of their registration."""
+        return "record-" + sha256(json.dumps(self).encode()).hexdigest()[:16]
+
+
 def open_queue(bus: BusClient, topic: str, app: str | None, options: TaskOptions) -> Topic:
     """Returns the task's queue, and creates it if it is missing. Raises `Invalid` if it belongs to another app."""
     try:
         queue = bus.describe_topic(topic)
     except NotFound:
         queue = _create_queue(bus, topic, app, options)
-    if app is None:
-        return queue
-    if not _owners(queue) and has_effects(bus):
-        # The request that needs the missing permission reports it.
-        with suppress(AccessDenied):
-            queue = declare_queue(bus._connection, topic, None, app=app).wait()
-    if (owners := _owners(queue)) and app not in owners:
-        owner = min(owners)
-        message = (
-            f"name: {topic} belongs to the app {owner}, not to {app}; pass namespace=True to App, or name= to the task. "
-            f"If {owner} is no longer used, run `arqon app forget {owner}`"
-        )
-        raise Invalid(message, "INVALID", field="name")
+    if app is not None:
+        return claim(bus, queue, app)
+    check_unnamed(queue)
     return queue
-
-
-def _owners(queue: Topic) -> set[str]:
-    """The apps that are released on the queue, or else the one that has used it first."""
-    claimant, _, _ = queue._task
-    return {version.partition("@")[0] for version in queue._app_versions} or {claimant} - {""}
 
 
 def _create_queue(bus: BusClient, topic: str, app: str | None, options: TaskOptions) -> Topic:
@@ -184,7 +196,8 @@ def _create_queue(bus: BusClient, topic: str, app: str | None, options: TaskOpti
         raise NotFound(message, "TARGET_NOT_FOUND", field="topic") from None
     declared = _queue_settings(options)
     change = cast(QueueChange, {"large_payloads": True} | declared)
-    pending = declare_queue(bus._connection, topic, change, app=app, settings=json.dumps(_removable(declared)))
+    settings = json.dumps(_removable(declared), sort_keys=True)
+    pending = declare_queue(bus._connection, topic, change, app=app, settings=settings, is_reserved=app is not None)
     return guarded(pending, bus).wait()
 
 
@@ -197,13 +210,14 @@ def check_attempts(queue: Topic, options: TaskOptions) -> None:
         )
 
 
-def apply(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:
+def apply(bus: BusClient, name: str, topic: str, options: TaskOptions, origin: ScheduleOrigin | None) -> None:
     """Sets the limits and the schedule that a task declares. Without permission, they must be set already.
 
     Removes those that earlier code has set and this code lacks, unless an administrator has changed them since.
     """
     _, recorded, recorded_cron = bus.describe_topic(topic)._task
     earlier, declared, cron = json.loads(recorded or "{}"), _queue_settings(options), options.get("schedule", "")
+    record = Record.of_code(options, origin)
     settings = vars(bus.queue_settings(topic))
     change = {field: value for field, value in declared.items() if settings[field] != value}
     dropped = (earlier.keys() & QUEUE_DEFAULTS.keys()) - declared.keys()
@@ -211,9 +225,8 @@ def apply(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:
     try:
         if recorded_cron and not cron:
             _delete_schedule(bus, name, topic, recorded_cron)
-        if change or (earlier, recorded_cron) != (_removable(declared), cron):
-            record = {"settings": json.dumps(_removable(declared)), "cron": cron}
-            declare_queue(bus._connection, topic, cast(QueueChange, removed | change), **record).wait()
+        if change or (recorded or "{}", recorded_cron) != record:
+            declare_queue(bus._connection, topic, cast(QueueChange, removed | change), **record._asdict()).wait()
         if change or removed:
             logger.info("%s: set %s", topic, removed | change)
     except AccessDenied as problem:
@@ -233,7 +246,7 @@ def _delete_schedule(bus: BusClient, name: str, topic: str, cron: str) -> None:
         # Another worker may be faster.
         with suppress(NotFound):
             bus.delete_schedule(name)
-        logger.info("%s: deleted the schedule %s, which the task no longer declares", topic, name)
+        logger.info("%s: deleted the schedule %s, which the code no longer declares", topic, name)
 
 
 def _set_schedule(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:

@@ -12,6 +12,7 @@ from ..client import BusClient
 from ..connection import logger
 from ..errors import BusError, Closed
 from .options import apply
+from .origins import origin_of
 from .task import Task
 
 POLL_SECONDS = 0.25
@@ -26,6 +27,7 @@ class Settings:
     def __init__(self, task: Task[..., Any, Any], client: BusClient) -> None:
         self._task = task
         self._client = client
+        self._origin = origin_of(task)
         self._started = time.monotonic()
         self._due = 0.0
         self._problem = ""
@@ -42,7 +44,7 @@ class Settings:
             self._due = 0.0
         elif now >= self._due:
             try:
-                apply(self._client, self._task.name, self._task.topic, self._task._options)
+                apply(self._client, self._task.name, self._task.topic, self._task._options, self._origin)
                 self._due = math.inf
                 self._problem = ""
             except Closed:

@@ -26,6 +26,7 @@ from ..signals import stop_handlers
 from .app import THREAD_COUNT, App
 from .options import subscribe_options
 from .release import apply_when_live
+from .takeover import take_over_when_alone
 
 # A process sends these to its supervisor, which sends `STOP` to begin the drain.
 READY, RETIRING, STOP = b"R", b"X", b"S"
@@ -73,6 +74,7 @@ def serve(arguments: Namespace, supervisor: socket.socket, member: Member | None
             signals.enter_context(run.signals(True, 0))
         logger.info("running %s", ", ".join(f"{task.name}@{task.version}" for task in operators))
         apply_when_live(operators)
+        take_over_when_alone(app, operators, arguments.replays)
         # Before any job runs, since one that crashes the process is no failure to start.
         _notify(supervisor, READY)
         for thread in threads:

@@ -1,8 +1,12 @@
 """A queue belongs to one app, and code removes the settings that code has set."""
 
+import threading
+import time
+
 import pytest
 
 from arqonbus import App, BusClient, Invalid
+from arqonbus.tasks import takeover
 
 YEARLY = "0 0 1 1 *"
 
@@ -63,3 +67,97 @@ def test_a_queue_belongs_to_the_first_app_that_uses_it(local_bus, bus, jobs, rol
             use()
     local_bus.run("app", "forget", first.app.name, "--yes")
     other.submit()
+
+
+def app_of(bus, tasks, name=None, version="1"):
+    app = App(name, version=version) if name else App()
+    app.bus = bus
+    for task, options in tasks.items():
+        app.task(name=task, version=version, **options)(lambda: name)
+    return app
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_a_queue_that_a_named_app_used_first_refuses_an_app_without_a_name(local_bus, bus, topic, exists):
+    if exists:
+        bus.create_topic(f"{topic}.jobs")
+    app_of(bus, {topic: {}}, f"app-{topic}", "1").tasks[topic].submit()
+    unnamed = app_of(bus, {topic: {}})
+    for use in (unnamed.tasks[topic].submit, unnamed.start):
+        with pytest.raises(Invalid, match=f"belongs to the app app-{topic}, and this App has no name"):
+            use()
+    local_bus.run("app", "forget", f"app-{topic}", "--yes")
+    unnamed.tasks[topic].submit()
+
+
+@pytest.mark.parametrize("earlier", ["worker", "job"])
+def test_the_old_code_of_an_app_that_gets_a_name_keeps_working(bus, jobs, earlier):
+    name = jobs.removesuffix(".jobs")
+    if earlier == "worker":
+        deploy(bus, jobs)
+    else:
+        bus.submit(jobs, {})
+    app_of(bus, {name: {}}, f"app-{name}", "2").tasks[name].submit()
+    app_of(bus, {name: {}}).tasks[name].submit()
+    deploy(bus, jobs)
+
+
+@pytest.fixture
+def await_checks(monkeypatch):
+    """Waits until the workers of an app have had enough checks to take over."""
+    check, changed, starts = takeover.Takeover._check, threading.Condition(), []
+
+    def counted(self):
+        started = time.monotonic()
+        check(self)
+        with changed:
+            starts.append((self._app, started))
+            changed.notify_all()
+
+    def wait(app):
+        since = time.monotonic()
+        with changed:
+            assert changed.wait_for(lambda: sum(it is app and started > since for it, started in starts) >= 5, 60)
+
+    monkeypatch.setattr(takeover, "CHECK_SECONDS", 0.2)
+    monkeypatch.setattr(takeover.Takeover, "_check", counted)
+    return wait
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_the_running_code_wins_once_the_other_is_gone(bus, topic, await_checks, is_named):
+    kept, dropped, added, foreign = (f"{topic}-{it}" for it in ("kept", "dropped", "added", "foreign"))
+    scheduled, name = {"schedule": YEARLY}, f"app-{topic}" if is_named else None
+
+    def state():
+        names = {it.name for it in bus.schedules()} & {kept, dropped, added, foreign}
+        settings = bus.queue_settings(f"{kept}.jobs")
+        return names, settings.rate, settings.concurrency
+
+    deploy(bus, f"{foreign}.jobs", **scheduled)
+    old = app_of(bus, {kept: {"rate": "1/m", **scheduled}, dropped: scheduled}, name, "1")
+    new = app_of(bus, {kept: {"concurrency": 2}, added: scheduled}, name, "2")
+    try:
+        for app in (old, new, old):
+            app.start()
+            await_checks(app)
+        await_checks(new)
+        assert state() == ({kept, dropped, added, foreign}, "1/m", None)
+        old.stop()
+        await_checks(new)
+        assert state() == ({added, foreign}, None, 2)
+    finally:
+        old.stop()
+        new.stop()
+
+
+def test_old_code_keeps_a_later_schedule_whose_worker_has_stopped(bus, topic, await_checks):
+    added = f"{topic}-added"
+    old, new = app_of(bus, {topic: {}}), app_of(bus, {topic: {}, added: {"schedule": YEARLY}}, version="2")
+    old.start()
+    await_checks(old)
+    new.start()
+    new.stop()
+    await_checks(old)
+    old.stop()
+    assert added in {it.name for it in bus.schedules()}
