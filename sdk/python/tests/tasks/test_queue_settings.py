@@ -103,7 +103,7 @@ def test_the_old_code_of_an_app_that_gets_a_name_keeps_working(bus, jobs, earlie
 
 
 @pytest.fixture
-def await_checks(monkeypatch):
+def await_checks(bus, monkeypatch):
     """Waits until the workers of an app have had enough checks to take over."""
     check, changed, starts = takeover.Takeover._check, threading.Condition(), []
 
@@ -119,6 +119,8 @@ def await_checks(monkeypatch):
         with changed:
             assert changed.wait_for(lambda: sum(it is app and started > since for it, started in starts) >= 5, 60)
 
+    # Otherwise a task replaces the one with its name in this process.
+    monkeypatch.setattr(type(bus._operator), "hand_over", lambda *_: None)
     monkeypatch.setattr(takeover, "CHECK_SECONDS", 0.2)
     monkeypatch.setattr(takeover.Takeover, "_check", counted)
     return wait
