@@ -180,27 +180,27 @@ class Call(Generic[R_co]):
         except AccessDenied as problem:
             logger.warning("cannot check the order of the members of the earlier join %s: %s", follow_up, problem)
             return False
-        # A join may have been stored without a digest.
-        return stored is not None and stored.headers.get(MEMBERS_HEADER) not in (None, self._members_header())
+        return stored is not None and not self._has_members_of(stored)
 
     def _members_digest(self) -> str:
         return _digest("".join(member._digest() for member in self.members or ()).encode())
 
     @cached_property
-    def _member_digests(self) -> list[str]:
+    def _members_header(self) -> str:
         """What a repeated join must match. With a caller's id, other spellings of the same calls do."""
         members = self.members or ()
         if self.task._job_options.get("job_id"):
             members = [replace(it, payload=it.task._signature.canonical(it.payload)) for it in members]
-        return [member._digest() for member in members]
+        return _digest("".join(member._digest() for member in members).encode())
 
-    def _members_header(self) -> str:
-        return _digest("".join(self._member_digests).encode())
+    def _has_members_of(self, stored: _core.Event) -> bool:
+        """A stored join may have no digest, or that of its members as they were spelled."""
+        return stored.headers.get(MEMBERS_HEADER) in (None, self._members_header, self._members_digest())
 
     def _options(self, job_id: str | None, retry_of: JobHandle | None = None) -> JobOptions:
         options = self.task._job_options
         if self.members is not None:
-            options = options | {"headers": {**options.get("headers", {}), MEMBERS_HEADER: self._members_header()}}
+            options = options | {"headers": {**options.get("headers", {}), MEMBERS_HEADER: self._members_header}}
         if retry_of is None:
             return {"job_id": job_id, **options} if job_id else options
         topic, partition, offset = retry_of.location
@@ -213,8 +213,8 @@ class Call(Generic[R_co]):
         """The jobs of a join. Their ids are by content, because the next attempt may list them in another order."""
         ids = Origin(_digest(name.encode()), 0) if name and self.members else None
         return [
-            new_event(it.payload, **it._options(ids.next_id(digest) if ids else None))
-            for it, digest in zip(self.members or (), self._member_digests, strict=True)
+            new_event(it.payload, **it._options(ids.next_id(it._digest()) if ids else None))
+            for it in self.members or ()
         ]
 
     def _submit(
@@ -373,8 +373,7 @@ class Call(Generic[R_co]):
         # A job that cannot be read or parsed is still the step.
         with suppress(BusError, ValueError):
             if (event := _read_run(bus, *run.location)) is not None:
-                # A join may have been stored without a digest.
-                if event.headers.get(MEMBERS_HEADER) not in (None, self._members_header()):
+                if not self._has_members_of(event):
                     return True
                 return bool(json.loads(event.payload or bus.resolve_payload(event).payload) != json.loads(self.payload))
         return False
