@@ -184,8 +184,8 @@ def test_a_condition_decides_the_verdict_in_the_reports_too(tmp_path, app, condi
 
 def test_a_worker_that_exits_or_never_registers_is_an_error_and_leaves_no_earlier_report(tmp_path):
     (tmp_path / "junit").write_text("an earlier pass")
-    done = arqon("run", VERSION_1, "--worker=true", "--junit", tmp_path / "junit")
-    assert (tmp_path / "junit").stat().st_mode & 0o077 == 0
+    done = arqon("run", VERSION_1, "--worker=true", "--junit", tmp_path / "junit", "--html", tmp_path / "new")
+    assert (tmp_path / "new").stat().st_mode & 0o077 == 0
     assert (done.returncode, (tmp_path / "junit").read_text()) == (1, "")
     assert "the worker `true` exited" in done.stderr
     done = arqon("run", VERSION_1, "--worker=sleep 600", "--worker-timeout=0s")
