@@ -155,14 +155,6 @@ impl Restore {
         if self.options.all_jobs || self.options.refire {
             manifest.partitions.iter_mut().for_each(|saved| saved.dead_letters.clear());
         }
-        let has_dead_letters = manifest.partitions.iter().any(|saved| !saved.dead_letters.is_empty());
-        if has_dead_letters && name == manifest.topic {
-            // Deleting a queue keeps its dead letters, and a job must not have two.
-            let kept = dead_letters::open(client, &manifest, progress).await?;
-            for Partition { partition, dead_letters, .. } in &mut manifest.partitions {
-                dead_letters.retain(|offset, _| !kept.contains_key(&(*partition, *offset)));
-            }
-        }
         let mut fired = BTreeSet::new();
         // An exclusive queue has one partition.
         if let Some(saved) = manifest.partitions.first_mut().filter(|_| target.exclusive || config.exclusive) {
@@ -193,7 +185,8 @@ impl Restore {
         if self.options.replication.is_none() {
             warn_of_low_replication(client, &topic, progress).await?;
         }
-        references.target.topic = topic.clone();
+        let manifest = &without_kept_dead_letters(client, manifest.clone(), name, progress).await?;
+        references.target = Restored::new(manifest, topic.clone());
         let mut present = 0;
         for &Partition { partition, .. } in &manifest.partitions {
             if !references.target.read(client, partition, 0).await? {
@@ -371,6 +364,22 @@ impl Restore {
         }
         Ok(added)
     }
+}
+
+/// Deleting a queue keeps its dead letters, and a job must not have two. The queue `name` must exist.
+async fn without_kept_dead_letters(
+    client: &Client,
+    mut manifest: Manifest,
+    name: &str,
+    progress: ProgressFn<'_>,
+) -> Result<Manifest, Error> {
+    if name == manifest.topic && manifest.partitions.iter().any(|saved| !saved.dead_letters.is_empty()) {
+        let kept = dead_letters::open(client, &manifest, progress).await?;
+        for Partition { partition, dead_letters, .. } in &mut manifest.partitions {
+            dead_letters.retain(|offset, _| !kept.contains_key(&(*partition, *offset)));
+        }
+    }
+    Ok(manifest)
 }
 
 /// Writes the partitions in rounds, because a follow-up needs the offsets of its jobs in all of them.
