@@ -525,6 +525,7 @@ fn finished_jobs_and_open_dead_letters_are_restored_as_such() {
         assert_eq!(states("c.jobs"), "dead dead, done done, open waiting");
         assert_eq!(dead_letters("c.jobs"), 1);
     }
+    assert!(printed(&cluster, "job show c.jobs/0/0", 0).contains("outcome unknown"), "it may have failed");
     assert_eq!(json_of(&cluster, "dead retry c.jobs --yes", "")["count"], 1);
     let results = work(&cluster, "c", 2);
     assert!(results.lines().any(|line| line == "dead") && !results.contains("EXPIRED"), "{results}");
@@ -570,7 +571,7 @@ fn the_stored_backup_of_version_6_is_restored() {
     let backup = Backup(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/topic-backup-v6"));
     assert_eq!(backup.restore(&cluster, "open.jobs")["paused_schedules"], json!(["nightly"]));
     printed(&cluster, "work open.jobs --group g --exec cat --limit 2", 0);
-    assert!(printed(&cluster, "job show open.jobs/0/0", 0).contains("it has no result"));
+    assert!(printed(&cluster, "job show open.jobs/0/0", 0).contains("outcome unknown"));
     backup.restore_all_jobs(&cluster, "all.jobs");
     assert_eq!(work(&cluster, "all", 3), "model\nmember\nmerge\n");
     cluster.stop();

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{LARGE_PAYLOAD_HEADER, wire};
+use arqon_proto::{LARGE_PAYLOAD_HEADER, RESTORED_ENDED_MS, wire};
 use tokio::{sync::OnceCell, task::unconstrained, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
@@ -254,9 +254,14 @@ impl JobHandle {
                 status_permit = poll_due => status_permit,
             };
             pause = (pause.max(STATUS_POLL_INTERVAL_MIN) * 2).min(STATUS_POLL_INTERVAL_MAX);
-            let is_finished = has_ended(&Box::pin(self.with_retries(|| self.describe())).await?);
+            let known = Box::pin(self.with_retries(|| self.describe())).await?;
             drop(status_permit);
-            if is_finished && let Some(searched_to) = wait.searched_to() {
+            if ended_before_restore(&known) {
+                return Ok(JobOutcome::Gone);
+            }
+            if has_ended(&known)
+                && let Some(searched_to) = wait.searched_to()
+            {
                 return Box::pin(self.ended(&source, wait.job, wait.start, searched_to)).await;
             }
         }
@@ -276,7 +281,11 @@ impl JobHandle {
         let mut is_finished = false;
         if self.time_ms == 0 {
             let known = Box::pin(self.with_retries(|| self.describe())).await?;
-            (offset, is_finished) = (known.offset, has_ended(&known));
+            if ended_before_restore(&known) {
+                return Ok(ControlFlow::Break(JobOutcome::Gone));
+            }
+            offset = known.offset;
+            is_finished = has_ended(&known);
         }
         let Some(source) = self.with_retries(|| self.results_partition()).await? else {
             while !is_finished {
@@ -417,6 +426,11 @@ pub(super) fn without_result(start: u64, log_start: u64) -> JobOutcome {
 
 pub(super) fn has_ended(known: &JobDescription) -> bool {
     matches!(known.state(), JobState::Done | JobState::Gone)
+}
+
+/// Whether the job was restored from a topic backup as ended. A backup has no results, so its outcome is unknown.
+fn ended_before_restore(known: &JobDescription) -> bool {
+    has_ended(known) && known.expires_ms == RESTORED_ENDED_MS
 }
 
 /// The earliest time that the result of a job can have, by the clock of another leader.
