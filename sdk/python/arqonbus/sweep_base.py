@@ -315,7 +315,9 @@ class SweepBase(ABC):
                 self._set_version(result, version)
             is_outdated = self._operator_version not in (None, version)
         except (JobFailed, NoResult) as problem:
-            error, is_outdated = problem, problem.code != "SETTLED"
+            error = problem
+            # A job without a result may have succeeded.
+            is_outdated = problem.code not in ("SETTLED", "GONE")
         try:
             if job.job_id and earlier_run and is_outdated and not self._is_cancelled and not job.is_resumed:
                 is_later_step = self._is_from_later_step(ended, earlier_run)

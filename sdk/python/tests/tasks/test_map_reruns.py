@@ -111,7 +111,7 @@ def test_a_restored_job_runs_again_only_on_request(app, local_bus, tmp_path):
     local_bus.run("topic", "restore", str(tmp_path / "backup"), "--as", restored.topic)
     app.start()
     for _ in range(2):
-        with pytest.raises(NoResult, match="is settled and has no result"):
+        with pytest.raises(NoResult, match="is gone and has no result"):
             restored.map(["ann"], name="jan").results()
     assert restored.map(["ann", "bob"], name="jan").rows()[1]["error"] is None
     assert runs == ["ann", "bob"]
