@@ -22,9 +22,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from arqonbus import BusClient, BusError, new_event
+from arqonbus import BusClient, BusError, Worker, new_event
 from arqonbus.local import find_program
-from arqonbus.worker import Worker
 
 EVENTS = "load.events"
 QUEUES = [f"q{number}.jobs" for number in range(4)]

@@ -11,16 +11,27 @@ Example:
 from typing import TYPE_CHECKING
 
 from ._core import Event, NewEvent, Receipt, Topic
-from .aio import (
-    AsyncBusClient,
-    AsyncConsumer,
-    AsyncGroupConsumer,
-    AsyncJob,
-    AsyncStreamReader,
-    AsyncWorker,
+from .bus.aio import AsyncBusClient, AsyncConsumer, AsyncGroupConsumer, AsyncJob, AsyncStreamReader, AsyncWorker
+from .bus.sync import BusClient, Delivery
+from .client.consumer import Change, Consumer, GroupConsumer
+from .client.handles import AsyncJobHandle, JobHandle, JobReport, JobState
+from .client.joins import Join, JoinedJob
+from .client.listing import AsyncFailedJobs, FailedJobs, JobFilter, JobPage, ListedJob
+from .client.pipelines import CancelledPipeline, Pipeline, PipelineStep
+from .client.queues import QueueChange, QueueSettings
+from .client.reports import JobProgress
+from .client.schedules import Schedule
+from .client.streams import (
+    AsyncStreamWriter,
+    StreamChunk,
+    StreamEnd,
+    StreamGap,
+    StreamItem,
+    StreamOptions,
+    StreamReader,
+    StreamStart,
+    StreamWriter,
 )
-from .client import BusClient, Delivery
-from .consumer import Change, Consumer, GroupConsumer
 from .errors import (
     AccessDenied,
     BusError,
@@ -38,38 +49,22 @@ from .errors import (
     Unavailable,
     UnknownOutcome,
 )
-from .event import Cause, EventOptions, JobOptions, JobOutcome, new_event
-from .handles import AsyncJobHandle, JobHandle, JobReport, JobState
-from .history import History
-from .job import AsyncJobMessage, JobMessage, JobOver, NoJob, Retry
-from .joins import Join, JoinedJob
-from .listing import AsyncFailedJobs, FailedJobs, JobFilter, JobPage, ListedJob
-from .operator import OperatorOptions, SubscribeOptions
-from .pipelines import CancelledPipeline, Pipeline, PipelineStep
-from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
-from .queues import QueueChange, QueueSettings
-from .reports import JobProgress
-from .rigs import Allowance, Budget, OpenPulse, StopStatus
-from .schedules import Schedule
-from .streams import (
-    AsyncStreamWriter,
-    StreamChunk,
-    StreamEnd,
-    StreamGap,
-    StreamItem,
-    StreamOptions,
-    StreamReader,
-    StreamStart,
-    StreamWriter,
-)
-from .sweep import AsyncSweep, Sweep, SweepPoint
+from .hardware.pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
+from .hardware.rigs import Allowance, Budget, OpenPulse, StopStatus
+from .runtime.effects import Replay
+from .sweeps.history import History
+from .sweeps.point import SweepPoint
+from .sweeps.sweep import AsyncSweep, Sweep
 from .tasks.app import App
 from .tasks.calls import Call, TaskHandle
 from .tasks.handler import current_job
 from .tasks.mapping import TaskMap
 from .tasks.options import TaskOptions
 from .tasks.task import Task
-from .worker import Job, Replay, Worker
+from .values.event import Cause, EventOptions, JobOptions, JobOutcome, new_event
+from .worker.job import AsyncJobMessage, JobMessage, JobOver, NoJob, Retry
+from .worker.leases import Job, Worker
+from .worker.operator import OperatorOptions, SubscribeOptions
 
 if TYPE_CHECKING:
     from .local import LocalBus

@@ -10,11 +10,11 @@ import sys
 from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 
-from ._admin_port import Access, AdminPort
-from ._platform import require_unix
 from .capacity.member import Capacity
 from .capacity.metrics import PoolMetrics
 from .errors import BusError, Invalid
+from .monitoring.admin_port import Access, AdminPort
+from .runtime.platform import require_unix
 from .tasks.serving import load, serve
 from .tasks.supervisor import EX_CONFIG, EX_TEMPFAIL, SOCKET_VARIABLE, Members, inherited_member, supervise
 

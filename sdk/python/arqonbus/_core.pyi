@@ -6,9 +6,9 @@ Nothing here holds the GIL while waiting, and Rust threads never acquire it.
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, TypeAlias, TypeVar, final, overload
 
-from .event import Cause, JobOutcome
-from .reports import JobProgress
-from .rigs import BudgetFields, StopFields
+from .client.reports import JobProgress
+from .hardware.rigs import BudgetFields, StopFields
+from .values.event import Cause, JobOutcome
 
 _T = TypeVar("_T")
 _T_co = TypeVar("_T_co", covariant=True)

@@ -8,12 +8,12 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
-from ._admin import Admin
-from ._effects import has_effects
+from .admin.operations import Admin
 from .errors import Invalid
+from .runtime.effects import has_effects
 
 if TYPE_CHECKING:
-    from .client import BusClient
+    from .bus.sync import BusClient
 
 
 class Circuits:

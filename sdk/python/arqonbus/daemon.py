@@ -36,16 +36,16 @@ from typing import TYPE_CHECKING, Any
 from jsonschema import Draft202012Validator
 from jsonschema.exceptions import best_match
 
-from ._admin_port import Access, AdminPort
-from ._platform import require_unix
-from .client import BusClient
+from .bus.sync import BusClient
 from .errors import BusError, Invalid
-from .event import new_event
-from .job import JobMessage
-from .operator import PROVENANCE_KEYS, Handler, OperatorOptions, SubscribeOptions
+from .monitoring.admin_port import Access, AdminPort
+from .runtime.platform import require_unix
+from .values.event import new_event
+from .worker.job import JobMessage
+from .worker.operator import PROVENANCE_KEYS, Handler, OperatorOptions, SubscribeOptions
 
 if TYPE_CHECKING:
-    from ._metrics import Metrics
+    from .monitoring.metrics import Metrics
 
 __all__ = ["Check", "Config", "Handler", "Schema", "load", "main", "run"]
 
@@ -195,7 +195,7 @@ def _checked(handler: Handler, schema: Schema) -> Handler:
 
 def _metrics() -> Metrics:
     try:
-        from ._metrics import Metrics
+        from .monitoring.metrics import Metrics
     except ModuleNotFoundError as problem:
         raise Invalid(f"admin_listen: {problem}; install arqonbus[daemon]", "INVALID", field="admin_listen") from None
     return Metrics()

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ._core import Event
-    from .event import JobOutcome
+    from .values.event import JobOutcome
 
 EXCEPTION_HEADER = "arqonbus-exception"
 TRACEBACK_HEADER = "arqonbus-traceback"

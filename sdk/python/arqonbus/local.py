@@ -24,11 +24,11 @@ from importlib import metadata
 from types import TracebackType
 from typing import Any, Self
 
-from ._platform import require_unix
-from .client import BusClient
-from .connection import close_at_exit
+from .bus.sync import BusClient
 from .errors import BusError
-from .process_tree import ProcessTree
+from .runtime.connection import close_at_exit
+from .runtime.platform import require_unix
+from .runtime.process_tree import ProcessTree
 
 # `arqon up` gives the Shield and the node 60 s each to stop, and then reports which of them did not.
 EXIT_TIMEOUT = 130

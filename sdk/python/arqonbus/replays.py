@@ -17,16 +17,16 @@ from html import escape
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Unpack
 
-from . import scores
-from ._admin import Admin
-from ._replay_driver import Tick, drive
-from .connection import logger
+from .admin import scores
+from .admin.operations import Admin
+from .admin.replay_driver import Tick, drive
+from .client.progress import Progress, ProgressLine
 from .errors import AccessDenied, BusError, Invalid, TimedOut
-from .event import Seconds, millis, seconds
-from .progress import Progress, ProgressLine
+from .runtime.connection import logger
+from .values.event import Seconds, millis, seconds
 
 if TYPE_CHECKING:
-    from .client import BusClient
+    from .bus.sync import BusClient
 
 SHOWN_ROW_COUNT = 10
 BAR_WIDTH = 30

@@ -20,7 +20,7 @@ from typing import Any, Literal
 
 import pytest
 
-from .client import BusClient
+from .bus.sync import BusClient
 from .errors import BusError, Invalid
 from .local import EXIT_TIMEOUT, LocalBus
 from .tasks.app import App, Replays

@@ -347,7 +347,7 @@ impl Event {
             text(&cause.edge),
             (cause.circuit_revision > 0).then_some(cause.circuit_revision),
         );
-        call_python(|| py.import("arqonbus.event")?.call_method1("Cause", fields).map(Some))
+        call_python(|| py.import("arqonbus.values.event")?.call_method1("Cause", fields).map(Some))
     }
 
     #[getter]
@@ -406,12 +406,15 @@ impl Event {
     fn json(&self, py: Python<'_>, kind: Option<&Bound<'_, PyAny>>, raw: bool) -> PyResult<Py<PyAny>> {
         static DECODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         call_python(|| {
-            DECODE.import(py, "arqonbus.typed", "decode")?.call1((self.payload(py)?, kind, raw)).map(Bound::unbind)
+            DECODE
+                .import(py, "arqonbus.values.typed", "decode")?
+                .call1((self.payload(py)?, kind, raw))
+                .map(Bound::unbind)
         })
     }
 
     fn array<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        call_python(|| py.import("arqonbus.arrays")?.call_method1("decode", (self.payload(py)?, self.headers())))
+        call_python(|| py.import("arqonbus.values.arrays")?.call_method1("decode", (self.payload(py)?, self.headers())))
     }
 
     fn __repr__(&self) -> String {

@@ -169,7 +169,7 @@ impl<'py> IntoPyObject<'py> for Progress {
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
         let wire::Progress { done, total, message } = self.0;
         let fields = (done, (total > 0).then_some(total), message);
-        call_python(|| py.import("arqonbus.reports")?.call_method1("JobProgress", fields))
+        call_python(|| py.import("arqonbus.client.reports")?.call_method1("JobProgress", fields))
     }
 }
 

@@ -21,8 +21,8 @@ import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from arqonbus import BusClient, Invalid, JobFailed, daemon
-from arqonbus._admin_port import CONNECTION_COUNT_MAX, HEALTH_ONLY, Access, AdminPort
-from arqonbus._metrics import Metrics
+from arqonbus.monitoring.admin_port import CONNECTION_COUNT_MAX, HEALTH_ONLY, Access, AdminPort
+from arqonbus.monitoring.metrics import Metrics
 from arqonbus.testing import LocalBus
 
 REPOSITORY = Path(__file__).parents[3]
@@ -184,7 +184,7 @@ def test_metrics_need_tls_and_the_token_and_both_can_be_replaced(
         assert [get(port.address, "/metrics", token, tls)[0] for token in (old, new)] == [401, 200]
         issue(new)
         for now, reason in [(time.time() + 365 * 86400, "it has expired"), (1, "it is not valid yet")]:
-            with patch("arqonbus._admin_port.time") as clock:
+            with patch("arqonbus.monitoring.admin_port.time") as clock:
                 clock.time.return_value = now
                 assert [get(port.address, "/metrics", new, tls)[0] for _ in range(2)] == [200, 200]
             assert caplog.text.count(reason) == 1

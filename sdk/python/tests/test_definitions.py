@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from arqonbus import AsyncBusClient, BusClient, BusError, LocalBus
-from arqonbus.event import JobOptions, millis
-from arqonbus.queues import QueueChange
+from arqonbus.client.queues import QueueChange
+from arqonbus.values.event import JobOptions, millis
 
 PROTO = Path(__file__).parents[3] / "proto"
 DIRECT = [option for option in json.loads((PROTO / "job-options.json").read_text()) if option["direct"]]

@@ -11,18 +11,8 @@ from typing import Any
 
 import pytest
 
-from arqonbus import (
-    App,
-    AsyncBusClient,
-    AsyncJobMessage,
-    BusClient,
-    BusError,
-    Call,
-    Delivery,
-    JobFailed,
-    JobMessage,
-    sends,
-)
+from arqonbus import App, AsyncBusClient, AsyncJobMessage, BusClient, BusError, Call, Delivery, JobFailed, JobMessage
+from arqonbus.client import sends
 from arqonbus.testing import LocalBus
 
 REFUSED = "50 events that were sent to .* were refused"

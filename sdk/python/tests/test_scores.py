@@ -13,9 +13,9 @@ import pandas as pd  # type: ignore[import-untyped]
 import pytest
 
 from arqonbus import BusClient, BusError, Invalid, JobMessage
-from arqonbus.scores import Sample
+from arqonbus.admin.scores import Sample
 from arqonbus.testing import LocalBus
-from arqonbus.values import dumps
+from arqonbus.values.codec import dumps
 
 Model = Callable[[int, int], Any]
 Replay = Callable[[Model, int], str]

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Self
 from uuid import uuid4
 
-from .._platform import require_unix
 from ..errors import Invalid, Unavailable
+from ..runtime.platform import require_unix
 from .claims import CONCURRENCY, UNIT, Claim, amounts_of, shown
 from .pool import Pool, directory_of
 

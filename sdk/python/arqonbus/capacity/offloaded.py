@@ -12,7 +12,7 @@ from concurrent import futures as executors
 from concurrent.futures import Future
 from typing import Any
 
-from ..job import current
+from ..runtime.context import current
 
 _running: dict[str, set[Future[Any]]] = {}
 """By claim."""

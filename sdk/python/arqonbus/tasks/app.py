@@ -11,12 +11,12 @@ from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from .._core import Topic
+from ..bus.sync import BusClient
 from ..capacity.member import Capacity, Member, Share, share_of
-from ..client import BusClient
-from ..connection import Compression, Token, logger
 from ..errors import Invalid
-from ..operator import OperatorOptions, check_app
-from ..worker import labels_of
+from ..runtime.connection import Compression, Token, logger
+from ..worker.leases import labels_of
+from ..worker.operator import OperatorOptions, check_app
 from .calls import Call
 from .handler import Handler
 from .options import Record, TaskOptions, apply, check, check_attempts, subscribe_options

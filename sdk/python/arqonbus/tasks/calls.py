@@ -19,19 +19,22 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
-from .. import _core, side_calls
-from .._effects import scoped_job
-from ..client import BusClient
-from ..connection import logger
+from .. import _core
+from ..bus.sync import BusClient
+from ..client import side_calls
+from ..client.handles import HANDOVER_HEADER, HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
+from ..client.listing import retry_all
+from ..client.parents import child
+from ..client.pipelines import CancelledPipeline, Pipeline
+from ..client.resumption import Location, resume, retry_steps
 from ..errors import AccessDenied, BusError, OffsetOutOfRange
-from ..event import JobOptions, new_event
-from ..handles import HANDOVER_HEADER, HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
-from ..job import REPLAY_STEP_HEADER, Execution, JobMessage, current, run_blocking
-from ..listing import retry_all
-from ..parents import child
-from ..pipelines import CancelledPipeline, Pipeline
-from ..resumption import Location, resume, retry_steps
-from ..sweep_base import RERUN_HEADER
+from ..runtime.connection import logger
+from ..runtime.context import current
+from ..runtime.effects import scoped_job
+from ..runtime.waiting import run_blocking
+from ..sweeps.base import RERUN_HEADER
+from ..values.event import JobOptions, new_event
+from ..worker.job import REPLAY_STEP_HEADER, Execution, JobMessage
 
 if TYPE_CHECKING:
     from .task import Task

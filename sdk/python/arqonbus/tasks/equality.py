@@ -8,8 +8,8 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from .. import arrays, tables, values
 from ..errors import Invalid
+from ..values import arrays, codec, tables
 
 
 def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) -> None:
@@ -18,7 +18,7 @@ def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) ->
     Plain JSON may stand for the annotated type, such as a text for a `Path` or a dict for a model. Lists, tuples and
     arrays may stand for each other. A serializer may mask a secret, so the error omits values that have one.
     """
-    if type(sent) in values.JSON_TYPES and type(received) in values.JSON_TYPES:
+    if type(sent) in codec.JSON_TYPES and type(received) in codec.JSON_TYPES:
         try:
             if sent == received:
                 return
@@ -33,13 +33,13 @@ def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) ->
         if tables.is_equal(sent, received) if tables.is_table(sent) else sent == received:
             return
     if (type(sent) is str and not isinstance(received, int | float)) or (
-        type(sent) is dict and values.is_record(received)
+        type(sent) is dict and codec.is_record(received)
     ):
         return
     # By name, because a notebook may have defined the class again.
     is_same_type = type(sent).__qualname__ == type(received).__qualname__
-    is_masked = is_masked or (values.is_record(sent) and values.has_json_serializers(sent))
-    if values.is_record(sent) and is_same_type:
+    is_masked = is_masked or (codec.is_record(sent) and codec.has_json_serializers(sent))
+    if codec.is_record(sent) and is_same_type:
         sent, received = _state_of(sent), _state_of(received)
     is_sequence = isinstance(sent, list | tuple) and (is_same_type or not hasattr(sent, "_fields"))
     if isinstance(sent, Mapping) and isinstance(received, Mapping) and sent.keys() == received.keys():
@@ -64,7 +64,7 @@ def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) ->
 def _state_of(record: Any) -> dict[str, Any]:
     """The fields, and those private attributes of a model that are data rather than resources."""
     private = getattr(record, "__pydantic_private__", None) or {}
-    return values.fields_of(record) | {name: it for name, it in private.items() if isinstance(it, str | int | float)}
+    return codec.fields_of(record) | {name: it for name, it in private.items() if isinstance(it, str | int | float)}
 
 
 def _is_same_scalar(sent: Any, received: Any) -> bool:

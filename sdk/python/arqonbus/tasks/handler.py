@@ -11,11 +11,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent import futures
 from typing import Any, cast
 
-from .. import arrays, values
 from .._core import Event
-from ..batch import Unstarted, results_of
-from ..client import BusClient
-from ..connection import logger
+from ..bus.sync import BusClient
+from ..client.handles import result_of
+from ..client.joins import deadline_of, next_joined
 from ..errors import (
     TRACEBACK_HEADER,
     AccessDenied,
@@ -27,10 +26,13 @@ from ..errors import (
     QuotaExceeded,
     UnknownOutcome,
 )
-from ..event import new_event, seconds
-from ..handles import result_of
-from ..job import CANCEL_DELAY, Execution, JobMessage, Retry, blocking, current, run_blocking
-from ..joins import deadline_of, next_joined
+from ..runtime.connection import logger
+from ..runtime.context import current
+from ..runtime.waiting import blocking, run_blocking
+from ..values import arrays, codec
+from ..values.event import new_event, seconds
+from ..worker.batch import Unstarted, results_of
+from ..worker.job import CANCEL_DELAY, Execution, JobMessage, Retry
 from .calls import Call, TaskHandle
 from .mapping import TaskMap
 from .options import subscribe_options
@@ -94,7 +96,7 @@ class Handler:
     def _member_value(self, topic: str, result: Event) -> Any:
         """Without an annotation of its own, a join takes the types from the task of its members."""
         member = self._task.app.tasks.get(topic.removesuffix(".jobs")) if self._signature.is_first_untyped else None
-        return values.value_of(result) if member is None else member._signature.decode_result(result)
+        return codec.value_of(result) if member is None else member._signature.decode_result(result)
 
     def _run(self, arguments: Arguments) -> Any:
         value = self._call_function(arguments)

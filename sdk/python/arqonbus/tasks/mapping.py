@@ -7,17 +7,19 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from uuid import uuid4
 
-from .. import _core, tables
-from .._effects import require_effects
-from ..connection import logger
+from .. import _core
+from ..client.listing import ListedJob, retry_all
+from ..client.pipelines import CancelledPipeline, cancelled_of
+from ..client.progress import Progress
 from ..errors import BusError, Invalid, NotFound
-from ..event import JobOptions, new_event
-from ..job import run_blocking
-from ..listing import ListedJob, retry_all
-from ..pipelines import CancelledPipeline, cancelled_of
-from ..progress import Progress
-from ..sweep import Sweep, SweepPoint
-from ..sweep_base import ANY_VERSION, CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob, named
+from ..runtime.connection import logger
+from ..runtime.effects import require_effects
+from ..runtime.waiting import run_blocking
+from ..sweeps.base import ANY_VERSION, CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob, named
+from ..sweeps.point import SweepPoint
+from ..sweeps.sweep import Sweep
+from ..values import tables
+from ..values.event import JobOptions, new_event
 from .calls import Call, Origin
 
 if TYPE_CHECKING:

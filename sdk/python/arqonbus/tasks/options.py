@@ -10,15 +10,15 @@ from hashlib import sha256
 from typing import Any, Literal, NamedTuple, cast
 
 from .._core import Topic
-from .._effects import guarded
+from ..bus.sync import BusClient
 from ..capacity.claims import amounts_of
-from ..client import BusClient
-from ..connection import logger
+from ..client.queues import QueueChange, declare_queue, normalized
+from ..client.schedules import CatchUp, Overlap
 from ..errors import AccessDenied, Invalid, NotFound
-from ..event import JobOptions, Seconds, new_event
-from ..operator import check_subscription
-from ..queues import QueueChange, declare_queue, normalized
-from ..schedules import CatchUp, Overlap
+from ..runtime.connection import logger
+from ..runtime.effects import guarded
+from ..values.event import JobOptions, Seconds, new_event
+from ..worker.operator import check_subscription
 from .origins import ScheduleOrigin
 from .ownership import check_unnamed, claim
 

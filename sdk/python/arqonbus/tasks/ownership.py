@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 
 from .._core import Topic
-from .._effects import has_effects
-from ..client import BusClient
+from ..bus.sync import BusClient
+from ..client.queues import declare_queue
 from ..errors import AccessDenied, Invalid
-from ..queues import declare_queue
+from ..runtime.effects import has_effects
 
 
 def claim(bus: BusClient, queue: Topic, app: str) -> Topic:

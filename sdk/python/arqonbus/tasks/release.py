@@ -8,9 +8,9 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from ..client import BusClient
-from ..connection import logger
+from ..bus.sync import BusClient
 from ..errors import BusError, Closed
+from ..runtime.connection import logger
 from .options import apply
 from .origins import origin_of
 from .task import Task

@@ -17,12 +17,12 @@ from pathlib import Path
 
 from ..capacity.claims import shown
 from ..capacity.member import Member
-from ..connection import logger
 from ..errors import Invalid
-from ..event import seconds
-from ..job import blocking, run_blocking
-from ..running import Run
-from ..signals import stop_handlers
+from ..runtime.connection import logger
+from ..runtime.signals import stop_handlers
+from ..runtime.waiting import blocking, run_blocking
+from ..values.event import seconds
+from ..worker.running import Run
 from .app import THREAD_COUNT, App
 from .options import subscribe_options
 from .release import apply_when_live

@@ -13,11 +13,12 @@ from inspect import Parameter
 from types import UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
-from .. import _core, arrays, tables, values
+from .. import _core
 from ..errors import Invalid
-from ..event import new_event
-from ..tags import TaggedPayload
-from ..typed import Reader, object_type
+from ..values import arrays, codec, tables
+from ..values.event import new_event
+from ..values.tags import TaggedPayload
+from ..values.typed import Reader, object_type
 from .calls import Call
 from .equality import check_equal
 
@@ -76,7 +77,7 @@ class Signature:
 
     def bind_item(self, item: Any) -> Arguments:
         """The arguments for an item of `map`: a dict of them, a tuple of them, or the first one."""
-        if type(item) is not dict and type(item) in values.JSON_TYPES:
+        if type(item) is not dict and type(item) in codec.JSON_TYPES:
             return self.bind((item,), {})
         if isinstance(item, Mapping):
             is_only = len(self.names) == 1 and not self._keywords
@@ -136,10 +137,10 @@ class Signature:
             pass
         return self._encode(arguments, "exact")
 
-    def _encode(self, arguments: Arguments, form: values.Form) -> bytes:
-        payload = values.dumps(arguments, form=form, root="")
+    def _encode(self, arguments: Arguments, form: codec.Form) -> bytes:
+        payload = codec.dumps(arguments, form=form, root="")
         try:
-            received = self.decode(payload, values.loads(payload) if self._keywords else {})
+            received = self.decode(payload, codec.loads(payload) if self._keywords else {})
         except (TypeError, AttributeError) as problem:
             names = ", ".join(arguments)
             raise Invalid(
@@ -156,7 +157,7 @@ class Signature:
         if not self._known.issuperset(parsed):
             others = {name: value for name, value in parsed.items() if name not in self._known}
             if self._keywords:
-                if payload is not None and values.has_tags(payload):
+                if payload is not None and codec.has_tags(payload):
                     tagged = TaggedPayload(payload, self._others_kind).value
                     others = {name: tagged[name] for name in others}
                 arguments |= self._others.read_parsed(others)
@@ -173,7 +174,7 @@ class Signature:
 
     def _texts(self, payload: bytes) -> dict[str, str]:
         """Each argument as `"name":value`, with sorted keys."""
-        arguments = self.decode(payload, values.loads(payload))
+        arguments = self.decode(payload, codec.loads(payload))
         # What a type cannot write without loss, such as a secret, is compared as it was sent.
         with suppress(Invalid):
             payload = self._encode(arguments, "sparse")
@@ -203,7 +204,7 @@ class Signature:
 
     def json_schema(self, is_joined: bool) -> dict[str, Any]:
         """The schema of what `encode` writes."""
-        from ..json_schema import json_schema
+        from ..values.json_schema import json_schema
 
         # `**kwargs` is generated as a field, so that it shares the definitions of the others.
         others = {"**": get_args(self._others_kind)[1]} if self._keywords else {}
@@ -231,24 +232,24 @@ class Signature:
     # Results
 
     def encode_result(self, value: Any) -> _core.NewEvent:
-        is_array = type(value) not in values.JSON_TYPES and arrays.is_array(value)
+        is_array = type(value) not in codec.JSON_TYPES and arrays.is_array(value)
         if is_array and arrays.from_tensor(value).dtype.kind in "biufcV" and not hasattr(value, "mask"):
             event = new_event(value, outcome="succeeded")
             check_equal(value, self._result.convert(arrays.from_tensor(value)), "result")
             return event
-        payload = values.dumps(value, form="exact", root="result")
+        payload = codec.dumps(value, form="exact", root="result")
         check_equal(value, self._result.read(payload), "result")
         return _core.NewEvent(payload, outcome="succeeded")
 
     def decode_result(self, result: _core.Event) -> Any:
         headers = result.headers
-        if arrays.DTYPE_HEADER not in headers and values.CONTENT_HEADER not in headers:
+        if arrays.DTYPE_HEADER not in headers and codec.CONTENT_HEADER not in headers:
             try:
                 return self._result.read(result.payload)
             except (json.JSONDecodeError, UnicodeDecodeError):
                 # A worker in another language may answer with plain text.
                 pass
-        return self._result.read_parsed(values.value_of(result), is_strict=False)
+        return self._result.read_parsed(codec.value_of(result), is_strict=False)
 
 
 def _element(field: str, kind: Any) -> Any:

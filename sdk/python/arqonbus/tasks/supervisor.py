@@ -14,7 +14,7 @@ from pathlib import Path
 
 from ..capacity.member import Capacity, Member
 from ..capacity.pool import Pool
-from ..process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, held_by_reaper, terminal_mark
+from ..runtime.process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, held_by_reaper, terminal_mark
 from .serving import DRAINED, POLL_SECONDS, READY, RETIRING, STOP
 
 # From sysexits.h. The `os` module of Windows lacks them.

@@ -14,10 +14,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from .._admin import Admin
-from ..client import BusClient
-from ..connection import logger
+from ..admin.operations import Admin
+from ..bus.sync import BusClient
 from ..errors import AccessDenied, BusError, Closed, NotFound
+from ..runtime.connection import logger
 from .options import Record, TaskOptions, apply
 from .origins import ScheduleOrigin, origin_of, would_define
 from .ownership import admit_unnamed

@@ -8,12 +8,13 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
-from .. import side_calls, tables
 from .._core import Topic
-from ..arrays import class_of
+from ..client import side_calls
+from ..client.progress import Progress
 from ..errors import Invalid
-from ..event import JobOptions, new_event
-from ..progress import Progress
+from ..values import tables
+from ..values.arrays import class_of
+from ..values.event import JobOptions, new_event
 from . import mapping
 from .calls import Call, TaskHandle
 from .mapping import TaskMap

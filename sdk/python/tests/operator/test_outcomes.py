@@ -10,17 +10,8 @@ from typing import Any
 import numpy
 import pytest
 
-from arqonbus import (
-    AsyncBusClient,
-    AsyncJobMessage,
-    BusClient,
-    Cause,
-    Invalid,
-    JobFailed,
-    JobMessage,
-    new_event,
-    sweep_base,
-)
+from arqonbus import AsyncBusClient, AsyncJobMessage, BusClient, Cause, Invalid, JobFailed, JobMessage, new_event
+from arqonbus.sweeps import base as sweep_base
 from arqonbus.testing import LocalBus
 
 

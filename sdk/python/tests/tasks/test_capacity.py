@@ -19,7 +19,7 @@ import pytest
 
 from arqonbus import App, BusError, Invalid
 from arqonbus.capacity.claims import UNIT, Claim, assign
-from arqonbus.process_tree import _processes
+from arqonbus.runtime.process_tree import _processes
 
 from .releasing import TIMEOUT, Deployment, wait_until
 

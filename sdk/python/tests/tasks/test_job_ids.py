@@ -87,7 +87,7 @@ def test_fields_that_a_model_does_not_write_are_compared(app, other):
 
 
 def test_sets_are_written_alike_in_every_process():
-    script = "from arqonbus.values import dumps; print(dumps([set('abcd'), {frozenset('az'), frozenset('by')}]))"
+    script = "from arqonbus.values.codec import dumps; print(dumps([set('abcd'), {frozenset('az'), frozenset('by')}]))"
     outputs = {
         subprocess.check_output([sys.executable, "-c", script], env=os.environ | {"PYTHONHASHSEED": str(seed)})
         for seed in range(6)

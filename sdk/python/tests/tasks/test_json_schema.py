@@ -21,7 +21,8 @@ from jsonschema import Draft202012Validator
 from numpy.typing import NDArray
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, HttpUrl, JsonValue, PlainSerializer
 
-from arqonbus import App, BusError, Invalid, JobFailed, values
+from arqonbus import App, BusError, Invalid, JobFailed
+from arqonbus.values import codec
 
 Mode = Enum("Mode", {"FAST": "fast"})
 Level = IntEnum("Level", "LOW HIGH")
@@ -130,7 +131,7 @@ def test_the_schema_agrees_with_the_encoder_and_the_worker(kind, arguments, mism
         assert not validator.is_valid({"x": mismatch})
         payload = json.dumps({"x": mismatch}).encode()
         with pytest.raises(Invalid):
-            take._signature.decode(payload, values.loads(payload))
+            take._signature.decode(payload, codec.loads(payload))
 
 
 def test_the_schema_follows_the_parameters():

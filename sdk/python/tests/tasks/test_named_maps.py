@@ -1,6 +1,6 @@
 """A named map looks only at its own jobs."""
 
-from arqonbus import sweep_base
+from arqonbus.sweeps import base as sweep_base
 from arqonbus.tasks import mapping
 
 

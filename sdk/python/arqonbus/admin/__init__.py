@@ -1,0 +1,1 @@
+"""Administrative operations, on which `replays` and `circuits` are built."""

@@ -1,0 +1,1 @@
+"""What all clients of a process share: connections, exits, signals, waiting, and the context of the running job."""

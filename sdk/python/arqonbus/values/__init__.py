@@ -1,0 +1,1 @@
+"""Python values as payloads: JSON, arrays, tables, typed decoding, and building events."""

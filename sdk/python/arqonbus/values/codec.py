@@ -1,0 +1,286 @@
+"""Python values as JSON. `typed.py` restores their types.
+
+What JSON has no usual form for is written as an object with a tag, which `loads` recognises:
+
+    {"$float": "NaN"}                                      also "Infinity" and "-Infinity"
+    {"$bytes": "AP8="}                                     in Base64
+    {"$array": "float32", "shape": [2], "data": [1, 2]}
+    {"$series": ...}, {"$dataframe": ...}, {"$arrow": ...}    see tables.py
+"""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import importlib
+import json
+import math
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from datetime import date, time
+from enum import Enum
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NewType, get_args, get_origin, get_type_hints
+
+from ..errors import Invalid
+from . import arrays, tables
+from .arrays import class_of
+
+if TYPE_CHECKING:
+    from .._core import Event
+
+Form = Literal["plain", "exact", "sparse"]
+"""`plain` writes arrays as lists. `sparse` is `exact` without the fields of models that were never set."""
+
+CONTENT_HEADER = "arqonbus-content"
+"""Marks a result as `text` or `bytes`."""
+JSON_TYPES = frozenset({dict, list, str, int, float, bool, type(None)})
+"""A value of exactly one of these types needs none of the slower tests for arrays, tables and records."""
+TAG = re.compile(rb'"\$(float|bytes|array|series|dataframe|arrow)"')
+
+
+def is_record(value: object) -> bool:
+    """Whether the value is an instance of a dataclass or a pydantic model."""
+    return hasattr(type(value), "__dataclass_fields__") or hasattr(type(value), "__pydantic_fields__")
+
+
+def _is_model(value: object) -> bool:
+    return isinstance(value, class_of("pydantic.main", "BaseModel"))
+
+
+def _unset(value: Any) -> dict[Any, Any]:
+    """The `exclude` argument for unset fields. `exclude_unset` would also drop generated ids and the tags of unions."""
+    if isinstance(value, list | tuple | dict):
+        parts = value.items() if isinstance(value, dict) else enumerate(value)
+        return {key: inner for key, part in parts if (inner := _unset(part))}
+    if not _is_model(value) or value.__pydantic_root_model__:
+        return {}
+    excluded = _unset(vars(value))
+    for name, field in type(value).model_fields.items():
+        default = field.default_factory() if field.default_factory in (list, dict, set) else field.default
+        is_tag = get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1
+        if name not in value.model_fields_set and not is_tag and (getattr(value, name, None) == default) is True:
+            excluded[name] = True
+    return excluded
+
+
+def fields_of(record: Any) -> dict[str, Any]:
+    """The fields of a dataclass or model. Unlike `dataclasses.asdict`, it copies none of them."""
+    if dataclasses.is_dataclass(record):
+        return {field.name: getattr(record, field.name) for field in dataclasses.fields(record)}
+    return {name: getattr(record, name) for name in type(record).model_fields} | (record.model_extra or {})
+
+
+class Serializer(NamedTuple):
+    """Writes the records of one class, with the serializers that they declare for JSON."""
+
+    to_python: Any
+    is_always_needed: bool
+    """Otherwise only an untyped field can hold a record that needs it."""
+
+
+@lru_cache(maxsize=1_024)
+def _serializer(kind: Any) -> Serializer | None:
+    is_model = not dataclasses.is_dataclass(kind)
+    if "pydantic" not in sys.modules or not (is_model or _declares_serializers(kind)):
+        return None
+    from pydantic import TypeAdapter
+
+    from . import core_schemas
+
+    wrapped: Any = partial(NewType, "Value")(kind)
+    adapter = TypeAdapter(kind) if is_model else TypeAdapter(wrapped, config={"arbitrary_types_allowed": True})
+    schema = dict(adapter.core_schema)
+    nodes = list(core_schemas.nodes(schema))
+    declared = filter(None, map(core_schemas.own_serializer, nodes))
+    is_needed = not is_model or any(map(core_schemas.depends_on_mode, declared))
+    if not is_needed and not any(map(core_schemas.is_untyped, nodes)):
+        return None
+    to_json = partial(_plain, form="exact", root="payload", path="")
+    return Serializer(core_schemas.json_serializer(schema, _with_serializers_applied, to_json).to_python, is_needed)
+
+
+def _declares_serializers(dataclass: Any) -> bool:
+    """Most dataclasses have nothing to do with pydantic, which may be unable to build their schemas."""
+    members = (member for base in dataclass.__mro__ for member in vars(base).values())
+    declarations = [it for it in members if type(it).__module__.startswith("pydantic._internal._decorators")]
+    with suppress(NameError, TypeError, AttributeError, SyntaxError):
+        declarations.append(get_type_hints(dataclass, include_extras=True))
+    return re.search(r"(Plain|Wrap|Field|Model)Serializer", repr(declarations)) is not None
+
+
+def has_json_serializers(value: Any) -> bool:
+    """Whether the value holds a record with serializers that `model_dump` or `fields_of` would skip."""
+    if isinstance(value, list | tuple | dict):
+        return any(map(has_json_serializers, value.values() if isinstance(value, dict) else value))
+    if type(value) in JSON_TYPES or not is_record(value):
+        return False
+    if (serializer := _serializer(value.__class__)) is not None and serializer.is_always_needed:
+        return True
+    if _is_model(value) and serializer is None:
+        return False
+    return has_json_serializers(vars(value) if _is_model(value) else fields_of(value))
+
+
+def _with_serializers_applied(value: Any) -> Any:
+    return _plain(value, "exact", "payload", "") if has_json_serializers(value) else value
+
+
+def _dumped(record: Any, exclude: Any = None) -> Any:
+    options = {"round_trip": True, "warnings": False, "exclude": exclude}
+    if (serializer := _serializer(record.__class__)) is None or not has_json_serializers(record):
+        return record.model_dump(**options)
+    if _is_model(record) and type(record).model_dump.__module__ != "pydantic.main":
+        # The override may leave fields out.
+        return record.model_dump(mode="json", **options)
+    return serializer.to_python(record, **options)
+
+
+def dumps(value: object, *, form: Form = "plain", root: str = "payload") -> bytes:
+    """Encodes a value. Raises `Invalid` with the path of the part that cannot be encoded."""
+    encoder = ENCODERS[form]
+    try:
+        try:
+            return encoder.encode(value).encode()
+        except (TypeError, ValueError):
+            # The encoder has no hook for NaN or for keys.
+            pass
+        return encoder.encode(_plain(value, form, root, "")).encode()
+    except RecursionError:
+        raise Invalid(
+            f"{root} is not valid JSON: it is circular, or nested too deeply", "INVALID", field=root
+        ) from None
+
+
+def _plain(value: Any, form: Form, root: str, path: str) -> Any:
+    """Converts a value and all its parts to JSON's types."""
+    if value is None or isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
+        return value
+    if isinstance(value, list | tuple):
+        return [_plain(part, form, root, f"{path}[{index}]") for index, part in enumerate(value)]
+    try:
+        if isinstance(value, float):
+            return {"$float": json.dumps(value)}
+        if isinstance(value, str):
+            return value.encode().decode()
+        if not isinstance(value, dict):
+            # A model has no validator that turns a list back into an array.
+            inner: Form = "exact" if form == "plain" and _is_model(value) else form
+            return _plain(_simplified(inner, value), inner, root, path)
+        keys = [_plain(key, form, root, path) for key in value]
+        if any(isinstance(key, list | dict) for key in keys) or len(set(keys)) < len(keys):
+            raise TypeError("its keys cannot be written as distinct texts")
+        return {key: _plain(part, form, root, f"{path}.{key}") for key, part in zip(keys, value.values())}
+    except Invalid:
+        raise
+    except (TypeError, ValueError) as problem:
+        path = path.removeprefix(".")
+        message = f"{root} is not valid JSON{path and ' at '}{path}" if root else f"{path} cannot be sent as JSON"
+        raise Invalid(f"{message}: {problem}", "INVALID", field=root or path) from None
+
+
+def _simplified(form: Form, value: Any) -> Any:
+    """Converts the outermost level of a value whose type JSON lacks."""
+    if tables.is_missing(value):
+        return None
+    if _is_model(value):
+        if form == "plain":
+            return _plain(value, form, "payload", "")
+        return _dumped(value, _unset(value) if form == "sparse" else None)
+    if is_record(value):
+        return _dumped(value) if _serializer(value.__class__) else fields_of(value)
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, range):
+        return list(value)
+    if isinstance(value, AbstractSet):
+        # Job ids and replay comparisons need the same text in every process.
+        return sorted(value, key=partial(_set_order, form))
+    if isinstance(value, bytes | bytearray):
+        return {"$bytes": base64.b64encode(value).decode()}
+    if tables.is_table(value):
+        return _table(value, form != "plain")
+    if form != "plain" and arrays.is_array(value):
+        array = arrays.from_tensor(value)
+        if array.dtype.names or hasattr(array, "mask"):
+            raise TypeError("the array is structured or masked; pass a DataFrame or plain arrays")
+        return {"$array": str(array.dtype), "shape": array.shape, "data": arrays.to_list(array)}
+    if callable(getattr(value, "tolist", None)):
+        return arrays.to_list(value)
+    # pydantic would use up an iterator, and write asterisks for a secret.
+    if not isinstance(value, Iterator | type) and not hasattr(value, "get_secret_value"):
+        with suppress(ValueError):
+            return importlib.import_module("pydantic_core").to_jsonable_python(value)
+    raise TypeError(f"{type(value).__name__} is not JSON serializable")
+
+
+def _set_order(form: Form, element: Any) -> str:
+    """The `repr` of an element that holds a set differs between processes."""
+    text = repr(element)
+    return dumps(element, form=form).decode() if "frozenset(" in text and not isinstance(element, str) else text
+
+
+def _table(table: Any, is_tagged: bool) -> Any:
+    if not is_tagged and (plain := tables.plain_series(table)) is not None:
+        return plain
+    for encode in tables.as_columns, tables.as_arrow:
+        with suppress(TypeError, ValueError, NotImplementedError, ImportError, OverflowError):
+            if tables.is_equal(table, loads(dumps(tagged := encode(table), form="exact"))):
+                return tagged
+    raise TypeError(f"this {type(table).__name__} would change; install pyarrow, and give each column a single type")
+
+
+ENCODERS = {
+    form: json.JSONEncoder(
+        allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=partial(_simplified, form)
+    )
+    for form in get_args(Form)
+}
+
+
+def has_tags(payload: bytes) -> bool:
+    # `in` is slower, because it first tries to read its operand as an integer.
+    return payload.find(b'"$') >= 0 and TAG.search(payload) is not None
+
+
+def loads(payload: bytes) -> Any:
+    return json.loads(payload, object_hook=untagged) if has_tags(payload) else json.loads(payload)
+
+
+def untagged(members: dict[str, Any]) -> Any:
+    """The value that a JSON object stands for. One that only resembles a tagged value is returned unchanged."""
+    with suppress(TypeError, ValueError, LookupError, OverflowError, SyntaxError, ImportError):
+        match members:
+            case {"$float": "NaN" | "Infinity" | "-Infinity" as name} if len(members) == 1:
+                return float(name)
+            case {"$bytes": str(text)} if len(members) == 1:
+                return base64.b64decode(text, validate=True)
+            case {"$array": str(dtype), "shape": shape, "data": data} if len(members) == 3:
+                return importlib.import_module("numpy").array(data, dtype).reshape(shape)
+            case {"$series": _} | {"$dataframe": _} | {"$arrow": _}:
+                return tables.untagged(members)
+    return members
+
+
+def value_of(event: Event, *, raw: bool = False) -> Any:
+    """An event's payload as an array, parsed JSON, text or bytes, whichever it is."""
+    payload, headers = event.payload, event.headers
+    if arrays.DTYPE_HEADER in headers:
+        with suppress(Invalid, ImportError):
+            return event.array()
+    # An edge copies the header even if it replaces the payload.
+    content = headers.get(CONTENT_HEADER) if not event.topic.endswith(".jobs") else None
+    # Many handlers return JSON that they have encoded themselves.
+    if content is None or payload.lstrip()[:1] in (b"{", b"["):
+        with suppress(ValueError, RecursionError):
+            return json.loads(payload) if raw else loads(payload)
+    with suppress(UnicodeDecodeError):
+        return payload if content == "bytes" else payload.decode()
+    return payload
