@@ -77,12 +77,19 @@ pub fn waiting_reason(replay: &Replay, known: &[OperatorStatus]) -> Option<Strin
     if let Some(needs) = replay.waits_for() {
         return Some(format!("no worker of {operator} has the labels that its next job needs: {needs}"));
     }
-    (replay.worker_count == Some(0)).then(|| {
-        format!(
+    if replay.worker_count == Some(0) {
+        return Some(format!(
             "{operator} is running, but none of its workers accepts replays of {source}; set replays = \"only\" \
              or \"also\" in its configuration"
-        )
-    })
+        ));
+    }
+    replay.operators.iter().find_map(capacity_wait)
+}
+
+/// What the operator's next job lacks on its machine, such as a GPU.
+pub(crate) fn capacity_wait(operator: &OperatorStatus) -> Option<String> {
+    let known = operator.registration.as_ref().filter(|_| !operator.waits_for.is_empty())?;
+    Some(format!("{}@{} waits for {}", known.operator_id, known.version, operator.waits_for))
 }
 
 /// The live operators, in parentheses. Empty if there are none or the token may not list them.

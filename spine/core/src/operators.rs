@@ -70,6 +70,8 @@ pub struct BusyOperator {
     pub operator_type: String,
     pub version: String,
     pub schemas: Vec<String>,
+    /// What its next job lacks on its machine, such as `gpu`. Usually empty.
+    pub waits_for: String,
 }
 
 /// Whether `worker` has the form of the instance names that the SDKs generate: the operator id and 12 random digits.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_admin::{Error, counted, format_duration};
-use arqon_proto::wire::AppStatus;
+use arqon_proto::wire::{AppStatus, OperatorRegistration};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, Release, Stop};
@@ -12,6 +12,7 @@ use crate::app::evidence::Candidate;
 use crate::app::promotion::promote;
 use crate::app::status::{describe, record};
 use crate::app::{Change, ReleaseOptions};
+use crate::operator::{capacity_wait, list_operators};
 
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -51,11 +52,21 @@ impl Release<'_> {
                 return Err(Stop::new(format!("the canary is still running after {timeout}: {reason}"), next));
             }
             if notice_at <= Instant::now() {
-                self.notify(format!("waiting for the canary: {reason}"));
+                let lacking = self.lacking_capacity().await.map(|wait| format!("; {wait}")).unwrap_or_default();
+                self.notify(format!("waiting for the canary: {reason}{lacking}"));
                 notice_at = Instant::now() + NOTICE_INTERVAL;
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// What a worker of the new version waits for on its machine, such as a GPU.
+    async fn lacking_capacity(&self) -> Option<String> {
+        let mut control = self.connect.control().await.ok()?;
+        let operators = list_operators(&mut control).await.ok()?;
+        let (app, version) = (&self.candidate.app.name, &self.candidate.version);
+        let is_own = |known: &OperatorRegistration| known.app == *app && known.version == *version;
+        operators.iter().filter(|it| it.registration.as_ref().is_some_and(is_own)).find_map(capacity_wait)
     }
 
     /// Only the canary tests a step that no replay has run, so it must not end while the first jobs of that step wait.

@@ -10,11 +10,14 @@ use super::{
 };
 
 impl Operators {
-    /// The live processes that run jobs or have just registered, except those known to work only on other queues.
+    /// The live processes that run jobs, wait for capacity or have just registered, except those known to work only on
+    /// other queues.
     pub fn busy(&self, queue: &wire::TopicConfig) -> Vec<BusyOperator> {
         let entries = self.lock();
         let of_tenant = entries.of_tenant(&queue.tenant).filter(|(_, entry)| entry.live);
-        let busy = of_tenant.filter(|(_, entry)| entry.running_jobs > 0 || entry.first_seen.elapsed() < EXPIRY);
+        let busy = of_tenant.filter(|(_, entry)| {
+            entry.running_jobs > 0 || !entry.waits_for.is_empty() || entry.first_seen.elapsed() < EXPIRY
+        });
         let describe = |(_, entry): (_, &Entry)| {
             let poll = entry.polls.iter().rfind(|poll| poll.topic == queue.name);
             let declared = poll.into_iter().flat_map(|poll| arqon_proto::declared_schemas(&poll.labels));
@@ -25,6 +28,7 @@ impl Operators {
                 operator_type: known.operator_type.clone(),
                 version: known.version.clone(),
                 schemas: if declared.is_empty() { known.supported_schemas.clone() } else { declared },
+                waits_for: entry.waits_for.clone(),
             })
         };
         busy.filter_map(describe).collect()

@@ -232,6 +232,17 @@ impl KnownWorkers {
         asking.filter(|known| known.labels.meet(needs)).find_map(|known| known.obstacle.clone())
     }
 
+    /// An operator of the group that asks for no job because its machine lacks capacity, such as a GPU.
+    pub(crate) fn lacking_capacity(&self, replica: &Replica, group: &str) -> Option<BusyOperator> {
+        let workers = self.by_group.get(group)?;
+        let is_known = |operator: &BusyOperator| {
+            let mut owners = workers.values().filter(|known| known.obstacle.is_none()).map(|known| &known.owner);
+            owners.any(|owner| owner.operator_id == operator.operator_id && owner.operator_version == operator.version)
+        };
+        let operators = replica.services.busy_operators(&replica.topic);
+        operators.into_iter().find(|operator| !operator.waits_for.is_empty() && is_known(operator))
+    }
+
     /// The labels of a group's workers. `None` stands for one that has been busy since before this term.
     pub(crate) fn labels<'a>(&'a self, group: &str, queue: Option<&Queue>, now: Instant) -> Vec<Option<&'a Labels>> {
         let workers = self.by_group.get(group);

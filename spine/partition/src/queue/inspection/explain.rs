@@ -75,7 +75,7 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
     let schema = group.routing.resolve(&job.schema);
     let fits = |labels: &Labels| labels.meet(&job.needs) && group.routing.allows(labels, schema);
     let pinned = group.split.target_of(state.jobs(), job.offset);
-    let (reason, message) = if state.jobs().is_paused(group.name) {
+    let (reason, mut message) = if state.jobs().is_paused(group.name) {
         (WaitReason::Paused, format!("the queue is paused; run `arqon queue resume {}`", replica.topic.name))
     } else if let Some(obstacle) = group.rig.and_then(|rig| rig.obstacle(state)) {
         (WaitReason::Paused, obstacle)
@@ -142,5 +142,10 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
     } else {
         (WaitReason::WorkersBusy, format!("the workers are busy, with {leased_count} leased in this partition"))
     };
+    if reason == WaitReason::WorkersBusy
+        && let Some(operator) = group.workers.lacking_capacity(replica, group.name)
+    {
+        message = format!("{message}; {}@{} waits for {}", operator.operator_id, operator.version, operator.waits_for);
+    }
     JobWait { reason: reason.into(), message }
 }
