@@ -9,7 +9,10 @@ import time
 from contextlib import ExitStack
 from types import SimpleNamespace
 
+import pytest
+from arqonbus import JobFailed
 from kinds import HERE, KINDS
+from relay import Relay
 from service import Service
 
 TIMEOUT = 90
@@ -35,7 +38,7 @@ class Cell(ExitStack):
         self._directory = data / kind
         self._directory.mkdir()
         self._bus = self.enter_context(node.connect())
-        self._bus.create_topic(f"{kind}.jobs")
+        self._server = node.url
         self._service = self.enter_context(Service(kind == "grpc"))
         self.issue_token(NEVER)
 
@@ -45,6 +48,17 @@ class Cell(ExitStack):
             "token", "--key", self._directory.parent / "token.pem", *claims, "--out", self._directory / "token"
         )
 
+    def insert_relay(self):
+        """Connects the workers that start from now on through a relay, and returns it."""
+        relay = self.enter_context(Relay(self._node.url, f"{self.kind}.results"))
+        self._server = relay.address
+        return relay
+
+    def reject_results(self):
+        schema = self._directory / "schema.json"
+        schema.write_text(json.dumps({"type": "object", "required": ["missing"]}))
+        self._node.run("schema", "add", f"{self.kind}.results", "test.result.v1", schema)
+
     def start(self, name, *, lease=NEVER, drain=NEVER, timeout=NEVER):
         """Starts a worker that leads a session without a terminal, as a service manager does."""
         port = self._service.port
@@ -52,9 +66,9 @@ class Cell(ExitStack):
         # The caller of the service is a great-grandchild, and `timeout` gives it a process group of its own.
         command = f"timeout {NEVER} {shlex.quote(str(HERE / 'call-service'))} {port} {name}; exit $?"
         settings = {"kind": self.kind, "name": name, "lease": lease, "drain": drain, "timeout": timeout}
-        settings |= {"server": self._node.url, "token_file": token_file, "port": port, "command": command}
+        settings |= {"server": self._server, "token_file": token_file, "port": port, "command": command}
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ARQON")}
-        environment |= {"ARQON_SERVER": self._node.url, "ARQON_TOKEN_FILE": token_file}
+        environment |= {"ARQON_SERVER": self._server, "ARQON_TOKEN_FILE": token_file}
         with (self._directory / f"{name}.log").open("w") as log:
             worker = self.workers[name] = subprocess.Popen(
                 map(str, KINDS[self.kind](SimpleNamespace(**settings))),
@@ -67,20 +81,21 @@ class Cell(ExitStack):
         self.enter_context(worker)
         self.callback(worker.kill)
 
-    def begin(self, **times):
-        """Starts A, and returns its call for job 1."""
+    def begin(self, *, attempts_max=None, exclusive=False, **times):
+        """Creates the queue, starts A, and returns its call for job 1."""
+        self._bus.create_topic(f"{self.kind}.jobs", attempts_max=attempts_max, exclusive=exclusive)
         self.start("A", **times)
         return self.submit(1)
 
     def submit(self, number):
-        self.jobs[number] = self._bus.submit(f"{self.kind}.jobs", {"number": number})
+        self.jobs[number] = self._bus.submit(f"{self.kind}.jobs", {"number": number}, job_id=f"job-{number}")
         return self.call(number)
 
-    def call(self, number, attempt=1):
-        def later():
-            return [call for call in self._service.calls if call.number == number][attempt - 1 :]
+    def calls(self, number):
+        return [call for call in self._service.calls if call.number == number]
 
-        return wait_until(later, f"attempt {attempt} of job {number}")[0]
+    def call(self, number, run=1):
+        return wait_until(lambda: self.calls(number)[run - 1 :], f"run {run} of job {number}")[0]
 
     def lease_owner(self):
         """The id of A's process that runs jobs, which for tasks is a child of the command."""
@@ -91,8 +106,15 @@ class Cell(ExitStack):
     def expect_result(self, number, attempt=1):
         assert self.jobs[number].result(TIMEOUT).cause.attempt == attempt
 
-    def finish(self, number, attempt=1):
-        call = self.call(number, attempt)
+    def expect_failure(self, number, text):
+        """Returns the failed result."""
+        with pytest.raises(JobFailed, match=text) as failure:
+            self.jobs[number].result(TIMEOUT)
+        return failure.value.result
+
+    def finish(self, number, attempt=1, run=None):
+        """`run` differs from `attempt` after a run that has used no attempt."""
+        call = self.call(number, run or attempt)
         assert call.is_open(), f"job {number} was interrupted"
         assert not call.overlaps, f"job {number} runs beside its earlier attempt"
         call.answer()

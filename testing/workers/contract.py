@@ -3,12 +3,12 @@
 The cells of a case share a node. To disturb it, a case yields a function, which runs once all cells have got there.
 """
 
+import json
 import os
 import time
 from signal import SIGCONT, SIGINT, SIGKILL, SIGSTOP, SIGTERM
 
-import pytest
-from arqonbus import JobFailed, LocalBus
+from arqonbus import LocalBus
 from cell import TIMEOUT
 from kinds import KINDS
 
@@ -17,6 +17,8 @@ SHORT = 10
 TOKEN_SECONDS = 45
 OUTAGE_SECONDS = 70
 """Twice as long as a client retries one request."""
+OVERLOAD_SECONDS = 40
+"""Longer than a client retries one request."""
 
 
 def bus_outage(cell):
@@ -30,6 +32,30 @@ def bus_outage(cell):
     cell.expect_result(1)
     cell.finish(2)
     cell.expect_working()
+
+
+def overloaded_result(cell):
+    """The result is sent again, and the work is not repeated."""
+    relay = cell.insert_relay()
+    first = cell.begin()
+    relay.is_overloaded = True
+    first.answer()
+    time.sleep(OVERLOAD_SECONDS)
+    relay.is_overloaded = False
+    assert relay.refusal_count > 1
+    cell.expect_result(1)
+    assert len(cell.calls(1)) == 1
+
+
+def rejected_result(cell):
+    """The job fails without running again, and its failed result has the submitted id."""
+    first = cell.begin()
+    cell.reject_results()
+    first.answer()
+    result = cell.expect_failure(1, "the result was rejected")
+    assert json.loads(result.payload)["job_id"] == "job-1"
+    assert cell.submit(2).worker == "A"
+    assert len(cell.calls(1)) == 1
 
 
 def renewed_token(cell):
@@ -47,8 +73,7 @@ def timeout(cell):
     if cell.kind in ("work", "grpc"):
         cell.finish(1, attempt=2)
     else:
-        with pytest.raises(JobFailed, match="within"):
-            cell.jobs[1].result(TIMEOUT)
+        cell.expect_failure(1, "within")
     cell.expect_working()
 
 
@@ -61,16 +86,32 @@ def drain(cell):
 
 
 def drain_runs_out(cell):
-    """A has no free slot, so job 3 shows that B is ready to take over at once."""
+    """A has no free slot, so job 3 shows that B is ready to take over at once. The stop uses no attempt."""
     cell.begin(drain=1)
     cell.submit(2)
     cell.start("B")
     cell.submit(3)
     cell.finish(3)
     cell.workers["A"].send_signal(SIGTERM)
-    cell.finish(1, attempt=2)
-    cell.finish(2, attempt=2)
+    cell.finish(1, run=2)
+    cell.finish(2, run=2)
     cell.expect_exit()
+
+
+def stop_with_one_attempt(cell):
+    """Such a queue promises that a job starts at most once."""
+    cell.begin(attempts_max=1, drain=0)
+    cell.workers["A"].send_signal(SIGTERM)
+    cell.expect_exit()
+    assert cell.expect_failure(1, "stopped").outcome == "dead-lettered"
+
+
+def stop_on_exclusive_queue(cell):
+    cell.begin(exclusive=True, drain=0)
+    cell.workers["A"].send_signal(SIGTERM)
+    cell.expect_exit()
+    cell.start("B")
+    cell.finish(1, attempt=2)
 
 
 def crash(cell):
@@ -110,7 +151,7 @@ def lost_lease(cell):
     first = cell.begin(lease=SHORT)
     os.kill(cell.lease_owner(), SIGSTOP)
     cell.start("B")
-    second = cell.call(1, attempt=2)
+    second = cell.call(1, run=2)
     os.kill(cell.lease_owner(), SIGCONT)
     cell.expect_ended(first)
     second.answer()
@@ -124,9 +165,16 @@ def lost_lease(cell):
 CASES = {
     bus_outage: {},
     renewed_token: {},
+    overloaded_result: {},
+    rejected_result: {},
     timeout: {},
     drain: {},
     drain_runs_out: {},
+    stop_with_one_attempt: {},
+    stop_on_exclusive_queue: {
+        **dict.fromkeys(["task", "async_task"], "tasks do not run on exclusive queues"),
+        **dict.fromkeys(["work", "http", "grpc"], "each job fires, so the rules for pulses apply"),
+    },
     crash: {},
     supervisor_crash: {kind: "it is a single process" for kind in KINDS if not kind.endswith("task")},
     child_processes: {
