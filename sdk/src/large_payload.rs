@@ -4,9 +4,9 @@
 //! it so that it is retained with the event.
 
 #[cfg(feature = "artifacts")]
-pub(crate) use self::with_artifacts::{renew_artifacts, resolve, store};
+pub(crate) use self::with_artifacts::{check_size, renew_artifacts, resolve, store};
 #[cfg(not(feature = "artifacts"))]
-pub(crate) use self::without_artifacts::{renew_artifacts, resolve, store};
+pub(crate) use self::without_artifacts::{check_size, renew_artifacts, resolve, store};
 
 #[cfg(feature = "artifacts")]
 mod with_artifacts {
@@ -24,7 +24,7 @@ mod with_artifacts {
         transport::router::Router,
     };
 
-    fn check_size(size: u64) -> Result<(), Error> {
+    pub(crate) fn check_size(size: u64) -> Result<(), Error> {
         if size <= LARGE_PAYLOAD_SIZE_MAX {
             return Ok(());
         }
@@ -120,6 +120,10 @@ mod without_artifacts {
 
     fn unsupported() -> Error {
         Error::invalid("payload", "is large, which needs the `artifacts` feature of arqon-sdk")
+    }
+
+    pub(crate) fn check_size(_: u64) -> Result<(), Error> {
+        Err(unsupported())
     }
 
     pub(crate) async fn store(_: Session, _: Arc<str>, _: NewEvent) -> Result<NewEvent, Error> {

@@ -52,7 +52,7 @@ use crate::{
     event::NewEvent,
     job_scope::JobScope,
     jobs::{handle::JobHandle, parent::Parent, results::Results, version_pin::VersionPin},
-    limits,
+    large_payload, limits,
     transport::router::Router,
 };
 
@@ -325,9 +325,19 @@ impl Producer {
     /// The queue has not opted in to large payloads, or the upload failed.
     #[doc(hidden)]
     pub async fn with_payload_stored(&self, job: NewEvent) -> Result<NewEvent, Error> {
+        let Some(store) = self.store_for(&job) else { return Ok(job) };
+        self.check_large_payload(job.payload.len()).await?;
+        job.check_job_options()?;
+        store(self.shared().topic.clone(), job).await
+    }
+
+    /// `None` unless this is a job whose payload can only travel as an artifact.
+    fn store_for(&self, event: &NewEvent) -> Option<&StorePayload> {
+        self.store.as_ref().filter(|_| event.payload.len() > PAYLOAD_SIZE_MAX)
+    }
+
+    async fn check_large_payload(&self, size: usize) -> Result<(), Error> {
         let topic = &self.shared().topic;
-        let size = job.payload.len();
-        let Some(store) = self.store.as_ref().filter(|_| size > PAYLOAD_SIZE_MAX) else { return Ok(job) };
         if !self.inner.router.describe_fresh(topic).await?.queue.as_ref().is_some_and(|queue| queue.large_payloads) {
             let reason = format!(
                 "has {size} bytes, the limit is {PAYLOAD_SIZE_MAX}; store large data as an artifact (arqon artifact put), \
@@ -335,8 +345,24 @@ impl Producer {
             );
             return Err(Error::invalid("payload", reason));
         }
-        job.check_job_options()?;
-        store(topic.clone(), job).await
+        large_payload::check_size(size as u64)
+    }
+
+    /// Checks a job's size and options without sending it, so that a caller can submit all of its jobs or none.
+    ///
+    /// # Errors
+    /// As [`Producer::send`]. The broker may still refuse the job, as for a schema or a policy.
+    #[doc(hidden)]
+    pub async fn check(&self, job: &NewEvent) -> Result<(), Error> {
+        if job.has_job_options() {
+            job.check_job_options()?;
+        }
+        let limit = RecordLimit::of(self.shared().message_size_max.load(Ordering::Relaxed));
+        if self.store_for(job).is_none() {
+            return job.checked_within(limit, |_| ());
+        }
+        self.check_large_payload(job.payload.len()).await?;
+        NewEvent { payload: Default::default(), ..job.clone() }.checked_within(limit, |_| ())
     }
 
     /// Looks up the topic's limit again, because it may have been raised.

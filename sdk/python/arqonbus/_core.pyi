@@ -29,7 +29,8 @@ class Pending(Generic[_T_co]):
     def wait(self, timeout: float | None = None) -> _T_co:
         """Blocks until done, or raises `TimedOut` after `timeout` seconds.
 
-        In the main thread, an exception from a signal handler ends the wait within 20 ms.
+        In the main thread, an exception from a signal handler ends the wait within 20 ms. Under gevent, only the
+        calling greenlet blocks.
         """
     def without_effects(self) -> Pending[_T_co]:
         """The same operation for a replayed job: it fails if it would change the bus."""
@@ -42,6 +43,8 @@ class Mailbox:
 
     def __new__(cls) -> Mailbox: ...
     def fileno(self) -> int: ...
+    def ready(self, timeout: float | None = None) -> Pending[bool | None]:
+        """For one waiting thread: `True` once there are outcomes, or `None` after `timeout` seconds."""
     def take(self) -> list[tuple[int, Outcome]]: ...
     def cancel(self, number: int) -> None:
         """Cancels an unfinished operation."""
@@ -278,6 +281,8 @@ class NewEvent:
 class Producer:
     def submit(self, job: NewEvent) -> Pending[Receipt]:
         """Like `publish`, but the topic must be a queue."""
+    def first_invalid(self, jobs: list[NewEvent]) -> Pending[tuple[int, Outcome] | None]:
+        """The index of the first job that exceeds a limit, and an outcome that raises its error. Sends nothing."""
     def publish(self, event: NewEvent) -> Pending[Receipt]: ...
     def publish_many(self, events: Sequence[bytes | NewEvent]) -> Pending[list[Receipt]]:
         """Publishes in order. Once every write has finished, raises the error of the first one that failed."""
@@ -347,6 +352,7 @@ class Event:
     @property
     def headers(self) -> dict[str, str]:
         """A copy of the headers."""
+    def _header(self, name: str) -> str | None: ...
     @property
     def _calls(self) -> str | None:
         """For a result: the header that lists its job's side calls, which `headers` omits."""

@@ -310,6 +310,12 @@ impl Event {
         headers
     }
 
+    /// Faster than `headers`, which copies all of them.
+    #[pyo3(name = "_header")]
+    fn header(&self, name: &str) -> Option<&str> {
+        self.event.headers.get(name).map(String::as_str)
+    }
+
     #[getter(_calls)]
     fn calls(&self) -> Option<&str> {
         self.event.headers.get(CALLS_HEADER).map(String::as_str)

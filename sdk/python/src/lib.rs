@@ -20,6 +20,7 @@ mod event;
 mod exit;
 mod finalization;
 mod gateway;
+mod gevent;
 mod group;
 mod handle;
 mod history;

@@ -18,7 +18,7 @@ use tracing::{
     span,
 };
 
-use crate::process::Process;
+use crate::{pending::block_on, process::Process};
 
 /// Maximum lines queued for Python. Further lines are dropped and counted.
 const LINE_COUNT_MAX: usize = 1_024;
@@ -153,9 +153,8 @@ pub fn listen() {
 }
 
 #[pyfunction]
-pub fn next_log_lines(py: Python<'_>) -> (Vec<(u8, String)>, bool) {
-    let process = Process::current();
-    py.detach(|| process.runtime.block_on(process.log.next()))
+pub fn next_log_lines(py: Python<'_>) -> PyResult<(Vec<(u8, String)>, bool)> {
+    block_on(py, Process::current().log.next())
 }
 
 #[pyfunction]

@@ -10,11 +10,11 @@ use antidote::Mutex;
 use arqon_sdk::Error;
 use futures_util::FutureExt;
 use pyo3::prelude::*;
-use tokio::task::AbortHandle;
+use tokio::{sync::Notify, task::AbortHandle};
 
 use crate::{
     error,
-    pending::{ToPython, Work},
+    pending::{Pending, ToPython, Work},
     process::{Process, ProcessLocal},
     wakeup::{self, Socket},
 };
@@ -30,6 +30,8 @@ pub struct Mailbox {
 struct Shared {
     state: Mutex<State>,
     wakeup_writer: Socket,
+    /// For a thread that waits in [`Mailbox::ready`].
+    filled: Notify,
 }
 
 #[derive(Default)]
@@ -39,6 +41,10 @@ struct State {
 }
 
 impl Shared {
+    fn is_empty(&self) -> bool {
+        self.state.lock().done.is_empty()
+    }
+
     fn deliver(&self, number: u64, outcome: Result<ToPython, Error>) {
         let mut state = self.state.lock();
         if state.running.remove(&number).is_some() {
@@ -51,6 +57,7 @@ impl Shared {
         if state.done.len() == 1 {
             // If the socket is full, a wakeup is already pending.
             let _may_be_full = (&self.wakeup_writer).write(&[1]);
+            self.filled.notify_one();
         }
     }
 }
@@ -94,14 +101,23 @@ impl Mailbox {
     #[new]
     fn new() -> PyResult<Self> {
         let (wakeup_writer, wakeup_reader) = wakeup::pair()?;
-        Ok(Self {
-            shared: ProcessLocal::new(Arc::new(Shared { state: Mutex::default(), wakeup_writer })),
-            wakeup_reader,
-        })
+        let shared = Shared { state: Mutex::default(), wakeup_writer, filled: Notify::new() };
+        Ok(Self { shared: ProcessLocal::new(Arc::new(shared)), wakeup_reader })
     }
 
     fn fileno(&self) -> i64 {
         wakeup::fileno(&self.wakeup_reader)
+    }
+
+    #[pyo3(signature = (timeout = None))]
+    fn ready(&self, timeout: Option<f64>) -> PyResult<Pending> {
+        let shared = self.shared.get()?.clone();
+        Pending::ready(timeout, async move {
+            while shared.is_empty() {
+                shared.filled.notified().await;
+            }
+            Ok(Some(true))
+        })
     }
 
     fn take(&self) -> PyResult<Vec<(u64, Outcome)>> {

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::{
     error,
     finalization::call_python,
+    gevent,
     mailbox::{Mailbox, Outcome},
     process::{Process, ProcessLocal},
 };
@@ -112,11 +113,11 @@ pub fn wait<T: Send>(
     work: impl Future<Output = T> + Send,
     limit: Option<Duration>,
 ) -> PyResult<Option<T>> {
-    let runtime = &Process::current().runtime;
-    let mut work = pin!(work);
+    // Not on the stack, which another greenlet may use meanwhile.
+    let mut work = Box::pin(work);
     {
         // Fast path: many operations are ready immediately.
-        let _runtime = runtime.enter();
+        let _runtime = Process::current().runtime.enter();
         if let Some(done) = work.as_mut().now_or_never() {
             return Ok(Some(done));
         }
@@ -129,21 +130,30 @@ pub fn wait<T: Send>(
             (Some(signal_check), Some(end)) => Some(signal_check.min(end)),
             (signal_check, end) => signal_check.or(end),
         };
-        let done = py.detach(|| {
-            runtime.block_on(async {
-                match pause {
-                    Some(pause) => timeout_at(pause, work.as_mut()).await.ok(),
-                    None => Some(work.as_mut().await),
-                }
-            })
-        });
-        if done.is_some() {
-            return Ok(done);
-        }
+        let step = async move {
+            let done = match pause {
+                Some(pause) => timeout_at(pause, work.as_mut()).await.ok(),
+                None => Some(work.as_mut().await),
+            };
+            (done, work)
+        };
+        work = match block_on(py, step)? {
+            (Some(done), _) => return Ok(Some(done)),
+            (None, work) => work,
+        };
         py.check_signals()?;
         if end.is_some_and(|end| end <= Instant::now()) {
             return Ok(None);
         }
+    }
+}
+
+/// Runs `work` in this thread without holding the GIL, and without checking for signals. Under gevent, it blocks only
+/// the calling greenlet, so every wait of a Python thread must go through here.
+pub fn block_on<T: Send>(py: Python<'_>, work: impl Future<Output = T> + Send) -> PyResult<T> {
+    match gevent::waiter(py)? {
+        Some(waiter) => gevent::block_on(&waiter, work),
+        None => Ok(py.detach(|| Process::current().runtime.block_on(work))),
     }
 }
 

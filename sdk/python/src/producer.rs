@@ -18,6 +18,7 @@ use pyo3::{
 use crate::{
     event::NewEvent,
     exit::Buffer,
+    mailbox::Outcome,
     pending::{Pending, seconds_of, within},
     process::{Process, ProcessLocal},
     receipt::{Delivery, Receipt},
@@ -94,6 +95,19 @@ impl Producer {
             return Err(crate::error::invalid("topic", "is not a jobs topic; use a name that ends in .jobs"));
         }
         self.publish(job)
+    }
+
+    fn first_invalid(&self, events: Vec<PyRef<'_, NewEvent>>) -> PyResult<Pending> {
+        let producer = self.producer.get()?.clone();
+        let events: Vec<_> = events.iter().map(|event| event.event().clone()).collect();
+        Ok(Pending::new(async move {
+            for (index, event) in events.iter().enumerate() {
+                if let Err(error) = producer.check(event).await {
+                    return Ok(Some((index, Outcome::from(Err(error)))));
+                }
+            }
+            Ok(None)
+        }))
     }
 
     fn publish(&self, event: &NewEvent) -> PyResult<Pending> {

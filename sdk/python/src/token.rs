@@ -7,7 +7,7 @@ use arqon_sdk::Credentials;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 
-use crate::process::{Process, ProcessLocal};
+use crate::{pending::block_on, process::ProcessLocal};
 
 type Reply = oneshot::Sender<Result<String, String>>;
 
@@ -52,7 +52,7 @@ impl TokenCalls {
 
     fn wait(&self, py: Python<'_>) -> PyResult<bool> {
         let calls = self.calls.get()?;
-        let call = py.detach(|| Process::current().runtime.block_on(async { calls.lock().await.recv().await }));
+        let call = block_on(py, async { calls.lock().await.recv().await })?;
         let is_wanted = call.is_some();
         *self.answering.lock() = call;
         Ok(is_wanted)

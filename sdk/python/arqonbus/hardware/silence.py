@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 from .. import _core
 from ..errors import Invalid
+from ..runtime.greenlets import is_patched
 from ..runtime.connection import logger
 
 SilenceHook = Callable[[], object]
@@ -22,6 +23,9 @@ _running: dict[int, tuple[threading.Condition, list[SilenceHook]]] = {}
 
 def check_hook(hook: object) -> None:
     is_lazy = inspect.iscoroutinefunction(hook) or inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook)
+    if hook is not None and is_patched("threading"):
+        reason = "gevent has patched threading, so any greenlet that does not yield would delay it"
+        raise Invalid(f"silence cannot run here: {reason}; use a process without gevent", "INVALID", field="silence")
     if hook is not None and (is_lazy or not callable(hook)):
         raise Invalid("silence must be a plain function, since it runs in a thread", "INVALID", field="silence")
 

@@ -29,6 +29,10 @@ pub enum Request {
     },
     ListCircuits {},
     LiveWorkers {},
+    ListTopics {},
+    DeleteTopic {
+        name: String,
+    },
     DescribeCircuit {
         name: String,
     },
@@ -226,6 +230,18 @@ impl Request {
                 circuit::list_document(&response.get_ref().circuits, is_stale(&response))
             }
             Self::LiveWorkers {} => live_workers(&mut control.await?).await?,
+            Self::ListTopics {} => {
+                let mut control = control.await?;
+                let request = control.request(wire::ListTopicsRequest {});
+                let topics = control.client().list_topics(request).await?.into_inner().topics;
+                let document = |it: wire::TopicDescription| json!({ "name": it.topic, "class": it.class, "has_artifacts": !it.artifacts_of.is_empty() });
+                topics.into_iter().map(document).collect()
+            }
+            Self::DeleteTopic { name } => {
+                let mut control = control.await?;
+                let request = control.request(wire::DeleteTopicRequest { topic: name });
+                control.client().delete_topic(request).await.map(|_| json!({}))?
+            }
             Self::DescribeCircuit { name } => {
                 let (circuit, edges) = circuit::describe(&mut control.await?, &name).await?;
                 circuit::status_document(&circuit, &edges)
