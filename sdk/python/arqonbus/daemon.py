@@ -22,7 +22,6 @@ import copy
 import json
 import logging
 import math
-import re
 import signal
 import sys
 import tomllib
@@ -40,7 +39,7 @@ from .bus.sync import BusClient
 from .errors import BusError, Invalid
 from .monitoring.admin_port import Access, AdminPort
 from .runtime.platform import require_unix
-from .values.event import new_event
+from .values.event import new_event, parse_duration
 from .worker.job import JobMessage
 from .worker.operator import PROVENANCE_KEYS, Handler, OperatorOptions, SubscribeOptions
 
@@ -51,8 +50,6 @@ __all__ = ["Check", "Config", "Handler", "Schema", "load", "main", "run"]
 
 VALUE_LENGTH_MAX = 60
 """An error shows this much of a value."""
-SECONDS_BY_UNIT = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
-DURATION_PART = re.compile(r"\s*(\d+)\s*(ms|s|m|h|d)\s*")
 
 _TEXT = {"type": "string", "minLength": 1}
 _DURATION = {"type": ["integer", "string"], "minimum": 0}
@@ -176,9 +173,9 @@ def load(operator_type: str, path: Path | None, settings_schema: Mapping[str, An
 def _milliseconds(key: str, value: float | str) -> float:
     if not isinstance(value, str):
         return value
-    if not value or DURATION_PART.sub("", value):
+    if (duration := parse_duration(value)) is None:
         raise Invalid(f'{key}: {value!r} is not a duration such as "90s" or "1h 30m"', "INVALID", field=key)
-    return 1_000 * sum(int(count) * SECONDS_BY_UNIT[unit] for count, unit in DURATION_PART.findall(value))
+    return 1_000 * duration
 
 
 def _checked(handler: Handler, schema: Schema) -> Handler:

@@ -43,7 +43,7 @@ def run(program: Path, local: LocalBus) -> tuple[str, str]:
     ran = subprocess.run(
         [sys.executable, program], env=local.environment, capture_output=True, text=True, timeout=120, check=False
     )
-    return ran.stdout, re.sub(r"fit\.jobs/0/2: its handler raised .*\n", "", ran.stderr)
+    return ran.stdout, re.sub(r"fit\.jobs/0/2: its handler raised .*\n(  .*\n)*", "", ran.stderr)
 
 
 @pytest.mark.parametrize("page", PAGES)

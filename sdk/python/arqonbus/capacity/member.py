@@ -85,6 +85,11 @@ class Member:
             self._own = {claim.id: claim for claim in claims if claim.member == self.name}
             self._changed.notify_all()
 
+    @property
+    def has_demand(self) -> bool:
+        """Whether a job of this process runs or waits for its turn."""
+        return any(not claim.is_tentative for claim in self._own.values())
+
     def refresh(self) -> None:
         with self._claims():
             pass

@@ -6,7 +6,7 @@ import inspect
 import math
 import os
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
@@ -17,17 +17,21 @@ from ..errors import Invalid
 from ..runtime.connection import Compression, Token, logger
 from ..worker.leases import labels_of
 from ..worker.operator import OperatorOptions, check_app
+from .around import Around, check_around
 from .calls import Call
 from .handler import Handler
 from .options import Record, TaskOptions, apply, check, check_attempts, subscribe_options
 from .origins import origin_of
 from .ownership import admit_unnamed
 from .release import apply_when_live
+from .setups import Setup, Setups, key_of
 from .takeover import take_over_when_alone
 from .task import Task
 
 P = ParamSpec("P")
 R = TypeVar("R")
+SetupT = TypeVar("SetupT", bound=Setup)
+AroundT = TypeVar("AroundT", bound=Around)
 
 Replays = Literal["no", "also", "only"]
 REPLAY_UNSAFE_CAPABILITY = "replay-unsafe"
@@ -110,6 +114,9 @@ class App:
         self._running: dict[Task[..., Any, Any], BusClient] = {}
         self._members: weakref.WeakValueDictionary[str, Member] = weakref.WeakValueDictionary()
         """By the limits that `start` was given, while a task uses them."""
+        self._setup: dict[Hashable, Setup] = {}
+        self._around: dict[Hashable, Around] = {}
+        self._setups_by_process: dict[int, Setups] = {}
 
     @property
     def bus(self) -> BusClient:
@@ -156,6 +163,29 @@ class App:
 
         return decorate if function is None else decorate(function)
 
+    def setup(self, hook: SetupT, /) -> SetupT:
+        """Decorates a function that runs once in each worker process, before it takes jobs. Callers never run it.
+
+        In a generator, the code after `yield` cleans up when the worker stops. A context manager that the function
+        returns is held until then. An `async` one runs on the event loop of the tasks.
+        """
+        self._setup[key_of(hook)] = hook
+        return hook
+
+    def around(self, hook: AroundT, /) -> AroundT:
+        """Decorates a generator `hook(job)` that wraps every call on a worker. The task runs at its `yield`.
+
+        `yield` raises the task's exception. The hook may raise another, but cannot make the job succeed. A plain hook
+        runs where the task does, and an `async` one on the event loop. A batch is one call, with its first job.
+        """
+        check_around(hook)
+        self._around[key_of(hook)] = hook
+        return hook
+
+    @property
+    def _setups(self) -> Setups:
+        return self._setups_by_process.setdefault(os.getpid(), Setups(self.stop))
+
     def start(
         self,
         *names: str,
@@ -169,7 +199,8 @@ class App:
 
         The last three are as the flags of `worker`. By default it offers just enough for the largest call of a task.
         """
-        self.stop(*names)
+        self._stop_tasks(names)
+        self._setups.run(self._setup)
         if offers is None:
             uses = [task._options.get("uses", {}) for task in self.tasks.values()]
             offers = {name: math.ceil(max(other.get(name, 0) for other in uses)) for one in uses for name in one}
@@ -195,8 +226,15 @@ class App:
         return [name if name in self.tasks else self._prefix + name for name in names]
 
     def stop(self, *names: str) -> None:
-        """Stops these started tasks, or all. Running jobs have 20 s to finish."""
-        names = tuple(self._full_names(names))
+        """Stops these started tasks, or all. Running jobs have 20 s to finish. After the last, set-ups clean up."""
+        try:
+            self._stop_tasks(names)
+        finally:
+            if not self._running:
+                self._setups.clean_up()
+
+    def _stop_tasks(self, names: Sequence[str]) -> None:
+        names = self._full_names(names)
         running = [self._running.pop(task) for task in list(self._running) if task.name in names or not names]
         with ExitStack() as waits:
             for operator in running:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import os
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -33,7 +32,10 @@ from ..values import arrays, codec
 from ..values.event import new_event, seconds
 from ..worker.batch import Unstarted, results_of
 from ..worker.job import CANCEL_DELAY, Execution, JobMessage, Retry
+from ..worker.logs import log_failure
+from .around import wrapped
 from .calls import Call, TaskHandle
+from .event_loop import event_loop
 from .mapping import TaskMap
 from .options import subscribe_options
 from .signature import Arguments
@@ -57,6 +59,7 @@ def current_job() -> JobMessage:
 class Handler:
     def __init__(self, task: Task[..., Any, Any]) -> None:
         self._task, self._signature = task, task._signature
+        self._function = wrapped(task.function, task.app._around.values(), current_job)
         self.call = self._many if "batch_size" in task._options else self._one
         self._timeout = seconds(subscribe_options(task._options)["job_timeout"])
 
@@ -106,12 +109,12 @@ class Handler:
         return value
 
     def _call_function(self, arguments: Arguments) -> Any:
-        value = self._signature.call(self._task.function, arguments)
+        value = self._signature.call(self._function, arguments)
         if not inspect.iscoroutine(value):
             return value
         # Whichever takes the lock decides: the loop starts the job, or this thread returns it to the queue.
         claim = threading.Lock()
-        future = asyncio.run_coroutine_threadsafe(self._awaited(value, claim), _event_loop())
+        future = asyncio.run_coroutine_threadsafe(self._awaited(value, claim), event_loop())
         if futures.wait([future], min(START_SECONDS_MAX, self._timeout / 4)).not_done and claim.acquire(blocking=False):
             value.close()
             logger.warning("a job of %s waits, because an async task blocks the event loop", self._task.name)
@@ -155,7 +158,7 @@ def _end(job: JobMessage, problem: BusError) -> object:
         return Unstarted(STEP_POLL_MAX)
     if problem.retryable or isinstance(problem, UnknownOutcome | QuotaExceeded):
         return Retry(reason=str(problem))
-    logger.warning("%s failed outside its function: %s %s", job._execution, problem.code, problem.field)
+    log_failure(problem, "%s failed outside its function: %s %s", job._execution, problem.code, problem.field)
     member = problem.__cause__
     has_traceback = cast(Execution, job._execution).subscription.options.get("tracebacks", True)
     traceback = member.traceback if isinstance(member, JobFailed) and has_traceback else None
@@ -181,16 +184,3 @@ def _joined_values(bus: BusClient, follow_up: JobMessage, read: Callable[[str, E
             reference = "/".join(map(str, member.location))
             raise BusError(f"the joined job {reference} failed: {problem}", problem.code, field=reference) from problem
     return results
-
-
-_loops: dict[int, asyncio.AbstractEventLoop] = {}
-_loop_lock = threading.Lock()
-
-
-def _event_loop() -> asyncio.AbstractEventLoop:
-    """The loop of this process's `async` tasks. There is one, so that they can share clients and locks."""
-    with _loop_lock:
-        if (process := os.getpid()) not in _loops:
-            _loops[process] = asyncio.new_event_loop()
-            threading.Thread(target=_loops[process].run_forever, name="arqonbus-tasks", daemon=True).start()
-        return _loops[process]

@@ -3,36 +3,29 @@
 from __future__ import annotations
 
 import importlib
-import logging
 import math
-import select
-import socket
 import sys
 import threading
 import time
 from argparse import Namespace
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from ..capacity.claims import shown
 from ..capacity.member import Member
 from ..errors import Invalid
 from ..runtime.connection import logger
-from ..runtime.signals import stop_handlers
 from ..runtime.waiting import blocking, run_blocking
 from ..values.event import seconds
 from ..worker.running import Run
 from .app import THREAD_COUNT, App
+from .lifetime import DRAINED, POLL_SECONDS, RETIRING, Lifetime
 from .options import subscribe_options
 from .release import apply_when_live
 from .takeover import take_over_when_alone
 
-# A process sends these to its supervisor, which sends `STOP` to begin the drain.
-READY, RETIRING, STOP = b"R", b"X", b"S"
-DRAINED = b"D"
-"""All of the process's jobs have ended in time."""
-POLL_SECONDS = 0.1
 THREAD_COUNT_MAX = 1_000
 
 
@@ -53,10 +46,8 @@ def load(target: str) -> App:
     return app
 
 
-def serve(arguments: Namespace, supervisor: socket.socket, member: Member | None) -> None:
-    app = load(arguments.app)
-    # After the import, so that the application's own configuration wins.
-    logging.basicConfig(level=arguments.log_level.upper(), format="%(asctime)s %(levelname)s [%(process)d] %(message)s")
+def serve(app: App, arguments: Namespace, lifetime: Lifetime, member: Member | None) -> None:
+    """Runs the tasks of an app that is set up, until the process must end."""
     thread_count = THREAD_COUNT if arguments.processes == 1 else 1
     thread_count = max(
         thread_count, min(math.ceil((arguments.concurrency or 0) / arguments.processes), THREAD_COUNT_MAX)
@@ -75,34 +66,21 @@ def serve(arguments: Namespace, supervisor: socket.socket, member: Member | None
         logger.info("running %s", ", ".join(f"{task.name}@{task.version}" for task in operators))
         apply_when_live(operators)
         take_over_when_alone(app, operators, arguments.replays)
-        # Before any job runs, since one that crashes the process is no failure to start.
-        _notify(supervisor, READY)
+        lifetime.ready(partial(_finish, runs), app.bus, [task.topic for task in operators], member)
         for thread in threads:
             thread.start()
-        _watch(runs, threads, supervisor, arguments.drain)
+        _watch(runs, threads, lifetime)
     for run in runs:
         if not run.is_stuck:
             run.check()
 
 
-def _notify(supervisor: socket.socket, message: bytes) -> None:
-    with suppress(OSError):
-        supervisor.send(message)
+def _finish(runs: Sequence[Run]) -> None:
+    for run in runs:
+        run.shutdown.begin()
 
 
-def _time_left(supervisor: socket.socket, drain: float) -> float:
-    """For running jobs: the drain time after a request to stop, and none once the supervisor has died."""
-    if not select.select([supervisor], [], [], 0)[0]:
-        return drain if stop_handlers.total else math.inf
-    with suppress(OSError):
-        if supervisor.recv(1) == STOP:
-            if not stop_handlers.total:
-                logger.info("stopping; waiting for running jobs to finish")
-            return drain
-    return 0.0
-
-
-def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], supervisor: socket.socket, drain: float) -> None:
+def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], lifetime: Lifetime) -> None:
     """Ends all runs once one ends or a stop is requested, and waits for them."""
     deadline, is_retiring = math.inf, False
     # Ends with the first shutdown. Until then, the loop does no work per task.
@@ -111,16 +89,15 @@ def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], supervisor:
     serving.start()
     while running := next((thread for thread in threads if thread.is_alive()), None):
         running.join(POLL_SECONDS)
-        deadline = min(deadline, time.monotonic() + _time_left(supervisor, drain))
+        deadline = min(deadline, time.monotonic() + lifetime.time_left())
         if deadline == math.inf and serving.is_alive() and running.is_alive():
             continue
-        for run in runs:
-            run.shutdown.begin()
+        _finish(runs)
         if not is_retiring and (is_retiring := any(run.is_stuck for run in runs)):
             logger.error("a task still runs after its timeout; this process finishes its other jobs and is replaced")
-            _notify(supervisor, RETIRING)
+            lifetime.notify(RETIRING)
         if time.monotonic() > deadline:
             for run in runs:
                 run.shutdown.end_drain()
-    if time.monotonic() <= deadline < math.inf and not any(run.is_stuck for run in runs):
-        _notify(supervisor, DRAINED)
+    if time.monotonic() <= deadline and not any(run.is_stuck for run in runs):
+        lifetime.notify(DRAINED)

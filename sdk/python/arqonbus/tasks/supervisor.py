@@ -9,15 +9,19 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from ..capacity.member import Capacity, Member
 from ..capacity.pool import Pool
 from ..runtime.process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, held_by_reaper, terminal_mark
-from .serving import DRAINED, POLL_SECONDS, READY, RETIRING, STOP
+from .lifetime import BUSY, DRAINED, FINISH, IDLE, POLL_SECONDS, READY, RETIRING, SPENT, STOP
+from .sources import Sources
 
 # From sysexits.h. The `os` module of Windows lacks them.
+EX_SOFTWARE = 70
 EX_TEMPFAIL = 75
 EX_CONFIG = 78
 SOCKET_VARIABLE = "ARQONBUS_SUPERVISOR_FD"
@@ -64,7 +68,8 @@ class Child:
     def __init__(self, index: int, reaper: Reaper, members: Members | None) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.setblocking(False)
-        self.messages, self.started = b"", time.monotonic()
+        self.messages: set[bytes] = set()
+        self.started = time.monotonic()
         mark = terminal_mark()
         self._members = members
         with theirs:
@@ -89,8 +94,12 @@ class Child:
     def poll(self) -> int | None:
         code = self.process.poll()
         with suppress(OSError):
-            self.messages += self.socket.recv(16)
-        if code is not None:
+            for message in map(int.to_bytes, self.socket.recv(4_096)):
+                self.messages.add(message)
+                if message == BUSY:
+                    self.messages.discard(IDLE)
+        if code is not None and self.socket.fileno() != -1:
+            self.socket.close()
             if DRAINED not in self.messages:
                 self._tree.end(ORPHAN_GRACE)
             self._reaper.release(self)
@@ -98,47 +107,109 @@ class Child:
                 self._members.remove(self._member)
         return code
 
-    def stop(self) -> None:
+    def send(self, message: bytes) -> None:
         with suppress(OSError):
-            self.socket.send(STOP)
+            self.socket.send(message)
+
+    def stop(self) -> None:
+        self.send(STOP)
         if self.poll() is None and READY not in self.messages:
             # It has no jobs yet, and its import may take minutes.
             self.process.terminate()
 
 
-def supervise(process_count: int, drain: float, members: Members | None = None) -> int:
-    """Replaces processes that crash or hang, until a signal or an error that a restart cannot fix. Returns the exit code."""
+def supervise(process_count: int, drain: float, members: Members | None, sources: Sources | None) -> int:
+    """Runs the processes until the worker ends, and returns its exit code. A change of `sources` restarts them."""
+    signals = _catch_stop_signals()
+    reaper = Reaper(EXIT_GRACE)
+    while True:
+        processes = Processes(process_count, partial(Child, reaper=reaper, members=members))
+        changed = None
+        while not (signals or processes.has_ended or (changed := sources and sources.changed())):
+            processes.tend(signals)
+            time.sleep(POLL_SECONDS)
+        if changed:
+            _say(f"{changed} has changed; reloading")
+        is_drained = processes.stop(time.monotonic() + drain + EXIT_GRACE, signals)
+        if sources and processes.has_failed:
+            _say("the worker has failed; it starts again when a file changes")
+            while not (signals or (changed := sources.changed())):
+                time.sleep(POLL_SECONDS)
+        if signals or not changed:
+            return int(processes.has_failed or not is_drained)
+
+
+class Processes:
+    """Replaces those that crash, hang or are spent, until all are idle or a restart cannot help."""
+
+    def __init__(self, count: int, start: Callable[[int], Child]) -> None:
+        self._start = start
+        self._children = [start(index) for index in range(count)]
+        self._retired: list[Child] = []
+        self._has_run = False
+        self._is_finishing = False
+        self.has_failed = False
+
+    @property
+    def has_ended(self) -> bool:
+        return self.has_failed or (self._is_finishing and all(child.poll() is not None for child in self._children))
+
+    def tend(self, signals: list[int]) -> None:
+        for index, child in enumerate(self._children):
+            code = child.poll()
+            self._has_run |= READY in child.messages
+            if not (signals or self._is_finishing) and (code is not None or RETIRING in child.messages):
+                self._replace(index, code)
+        self._retired = [child for child in self._retired if child.poll() is None]
+        if not (self._is_finishing or self._retired) and all(IDLE in child.messages for child in self._children):
+            _say("no job has come for the time of --idle-exit; exiting")
+            self._is_finishing = True
+            for child in self._children:
+                child.send(FINISH)
+        _reap_orphans({child.process.pid for child in self._children + self._retired})
+
+    def _replace(self, index: int, code: int | None) -> None:
+        child = self._children[index]
+        is_spent = code == 0 and SPENT in child.messages
+        # A process that fails at its start would do so again, unless it was killed or a service is down.
+        is_transient = self._has_run and code is not None and (code < 0 or code == EX_TEMPFAIL)
+        if code == EX_CONFIG or (READY not in child.messages and not is_transient):
+            self.has_failed = True
+        elif is_spent or time.monotonic() > child.started + RESTART_DELAY:
+            if code is not None and not is_spent:
+                _say(f"process {child.process.pid} ended with code {code}; restarting it")
+            self._retired.append(child)
+            self._children[index] = self._start(index)
+
+    def stop(self, deadline: float, signals: list[int]) -> bool:
+        """Returns whether all processes have cleaned up before the deadline and a second signal. Kills the others."""
+        children = self._children + self._retired
+        for child in children:
+            child.stop()
+        while running := [child for child in children if child.poll() is None]:
+            if len(signals) > 1 or time.monotonic() > deadline:
+                break
+            time.sleep(POLL_SECONDS)
+        for child in running:
+            child.process.kill()
+            child.process.wait()
+            child.poll()
+        return not running and all(child.process.returncode != EX_SOFTWARE for child in children)
+
+
+def _catch_stop_signals() -> list[int]:
+    """Returns the list to which they are added."""
     signals: list[int] = []
     for number in signal.SIGINT, signal.SIGTERM:
         signal.signal(number, lambda number, _: signals.append(number))
     if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
         # A closing terminal may send it twice, which must not cut the drain short.
         signal.signal(signal.SIGHUP, lambda number, _: None if signals else signals.append(number))
-    reaper = Reaper(EXIT_GRACE)
-    children, has_run, has_failed = [Child(index, reaper, members) for index in range(process_count)], False, False
-    retired: list[Child] = []
-    while not signals and not has_failed:
-        for index, child in enumerate(children):
-            code = child.poll()
-            has_run |= READY in child.messages
-            if signals or (code is None and RETIRING not in child.messages):
-                continue
-            # A process that fails at its start would do so again, unless it was killed or the bus is down.
-            is_transient = has_run and code is not None and (code < 0 or code == EX_TEMPFAIL)
-            if code == EX_CONFIG or (READY not in child.messages and not is_transient):
-                has_failed = True
-            elif time.monotonic() > child.started + RESTART_DELAY:
-                if code is not None:
-                    print(
-                        f"arqonbus: process {child.process.pid} ended with code {code}; restarting it", file=sys.stderr
-                    )
-                retired.append(child)
-                children[index] = Child(index, reaper, members)
-        retired = [child for child in retired if child.poll() is None]
-        _reap_orphans({child.process.pid for child in children + retired})
-        time.sleep(POLL_SECONDS)
-    is_drained = _stop(children + retired, time.monotonic() + drain + EXIT_GRACE, signals)
-    return int(has_failed or not is_drained)
+    return signals
+
+
+def _say(text: str) -> None:
+    print(f"arqonbus: {text}", file=sys.stderr)
 
 
 def _reap_orphans(children: set[int]) -> None:
@@ -148,18 +219,3 @@ def _reap_orphans(children: set[int]) -> None:
             if ended.si_pid in children:
                 return
             os.waitpid(ended.si_pid, 0)
-
-
-def _stop(children: list[Child], deadline: float, signals: list[int]) -> bool:
-    """Returns whether all processes ended before the deadline and a second signal. The others are killed."""
-    for child in children:
-        child.stop()
-    while (
-        (running := [it for it in children if it.poll() is None]) and len(signals) < 2 and time.monotonic() < deadline
-    ):
-        time.sleep(POLL_SECONDS)
-    for child in running:
-        child.process.kill()
-        child.process.wait()
-        child.poll()
-    return not running

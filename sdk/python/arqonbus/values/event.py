@@ -55,6 +55,8 @@ Seconds = float | timedelta
 JobOutcome = Literal["succeeded", "failed", "cancelled", "expired", "dead-lettered"]
 """How a job ended, as its result records."""
 
+SECONDS_BY_UNIT = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+DURATION_PART = re.compile(r"\s*(\d+)\s*(ms|s|m|h|d)\s*")
 JSON_TYPES = (dict, list, tuple, date, time_of_day, timedelta, Mapping, set, frozenset, UUID, PurePath, Decimal, Enum)
 
 ADDRESSES = re.compile(r"[OPXz&]|Z(?![dfg])")
@@ -221,6 +223,13 @@ def _raw(field: str, value: object, kinds: str) -> bytes:
 
 def seconds(time: Seconds) -> float:
     return time.total_seconds() if isinstance(time, timedelta) else float(time)
+
+
+def parse_duration(text: str) -> float | None:
+    """The seconds of a text such as `90s` or `1h 30m`, or `None` if it is no duration."""
+    if not text or DURATION_PART.sub("", text):
+        return None
+    return sum(int(count) * SECONDS_BY_UNIT[unit] for count, unit in DURATION_PART.findall(text))
 
 
 def millis(time: datetime) -> int:

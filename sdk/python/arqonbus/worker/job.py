@@ -9,7 +9,6 @@ import re
 import time
 import traceback
 from collections.abc import Mapping, Sequence
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
@@ -25,6 +24,7 @@ from ..runtime.effects import Replay
 from ..runtime.waiting import blocking, run_blocking
 from ..values import arrays, codec, typed
 from ..values.event import EventOptions, JobOptions, Payload, Seconds, new_event, result_event, seconds
+from .logs import handler_frames, log_raised
 from .offline import OfflineJob
 
 if TYPE_CHECKING:
@@ -298,11 +298,12 @@ class Execution:
 
     def _raised(self, problem: BaseException) -> BaseException:
         """Reports a handler's exception. Returns a `Retry` if the subscription retries it, or else the exception."""
-        _report(self, problem)
+        is_retried = self.retries_on(problem)
+        log_raised(self, problem, is_final=not is_retried or self.job.attempt >= self.subscription.attempts_max)
         options = self.subscription.options
         if options.get("tracebacks", True):
             self.job.log(_traceback_of(problem))
-        if not self.retries_on(problem):
+        if not is_retried:
             return problem
         first, longest = seconds(options.get("backoff", BACKOFF)), seconds(options.get("backoff_max", BACKOFF_MAX))
         delay = min(longest, first * 2 ** min(self.job.attempt - 1, 64)) * random.uniform(0.5, 1.0)
@@ -365,7 +366,7 @@ def _exception_headers(problem: BaseException) -> dict[str, str]:
 
 
 def _traceback_of(problem: BaseException) -> str:
-    text = "".join(traceback.format_exception(type(problem), problem, _handler_frames(problem))).encode(
+    text = "".join(traceback.format_exception(type(problem), problem, handler_frames(problem))).encode(
         errors="backslashreplace"
     )
     if len(text) > TRACEBACK_SIZE_MAX:
@@ -373,23 +374,6 @@ def _traceback_of(problem: BaseException) -> str:
         half = (TRACEBACK_SIZE_MAX - len(gap)) // 2
         text = text[:half] + gap + text[-half:]
     return text.decode(errors="ignore")
-
-
-def _handler_frames(problem: BaseException) -> TracebackType | None:
-    """Skips the SDK's call of the handler. An exception that a batched handler returns has no such frame."""
-    frames = problem.__traceback__
-    while frames and frames.tb_frame.f_globals.get("__name__", "").startswith(("arqonbus.", "concurrent.futures.")):
-        frames = frames.tb_next
-    return frames
-
-
-def _report(execution: Execution, problem: BaseException) -> None:
-    """Logs where a handler failed. The message may contain job data, so it is logged only at debug level."""
-    frames = traceback.walk_tb(_handler_frames(problem))
-    lines = [f"{frame.f_code.co_filename}:{number}" for frame, number in frames]
-    location = f" at {lines[-1]}" + f", called from {lines[0]}" * (len(lines) > 1) if lines else ""
-    logger.warning("%s: its handler raised %s%s", execution, type(problem).__name__, location)
-    logger.debug("%s", execution, exc_info=problem)
 
 
 class MessageBase(Reporting):

@@ -343,6 +343,8 @@ class Operator:
 
     async def open(self, wait: Wait, drain: float, called: str = "run_forever") -> Run:
         """Starts leasing jobs."""
+        # `dictConfig` disables all existing loggers by default.
+        logger.disabled = False
         for is_missing, advice in (
             (not self._registration, "call register_operator first"),
             (not self.subscriptions, "call subscribe first"),

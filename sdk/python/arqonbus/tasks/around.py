@@ -1,0 +1,89 @@
+"""The hooks of `App.around`. Each wraps the task's function once, when its worker starts."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from functools import partial
+from typing import Any
+
+from ..errors import Invalid
+from ..worker.job import JobMessage
+from . import django_connections
+from .event_loop import entered_on_loop, run_on_loop
+
+Around = Callable[[JobMessage], Iterator[object] | AsyncIterator[object]]
+Function = Callable[..., Any]
+
+
+def check_around(hook: Around) -> None:
+    if not (inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook)):
+        message = f"around: {hook!r} is no generator function; use `yield` where the task runs, and no other decorator"
+        raise Invalid(message, "INVALID", field="around")
+    try:
+        inspect.signature(hook).bind(None)
+    except TypeError:
+        raise Invalid(f"around: {hook!r} must take one argument, the job", "INVALID", field="around") from None
+
+
+def wrapped(function: Function, hooks: Iterable[Around], current_job: Callable[[], JobMessage]) -> Function:
+    """Returns the function itself if there is no hook. The first hook is the outermost."""
+    is_async = inspect.iscoroutinefunction(function)
+    hooks = list(hooks)
+    if django_connections.is_set_up():
+        hooks.insert(0, django_connections.around_async_call if is_async else django_connections.around_call)
+    if hooks and not is_async:
+        function = partial(_call_to_its_end, function)
+    for hook in reversed(hooks):
+        decorate: Any = asynccontextmanager if inspect.isasyncgenfunction(hook) else contextmanager
+        function = (_async_within if is_async else _within)(decorate(hook), function, current_job)
+    return function
+
+
+def _call_to_its_end(function: Function, /, *args: Any, **kwargs: Any) -> Any:
+    """A plain decorator on an `async` function returns its coroutine, which must run inside the hooks."""
+    value = function(*args, **kwargs)
+    return run_on_loop(value) if inspect.iscoroutine(value) else value
+
+
+def _within(hook: Function, function: Function, current_job: Callable[[], JobMessage]) -> Function:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        manager, failure = hook(current_job()), _Failure()
+        if isinstance(manager, AbstractContextManager):
+            with manager, failure:
+                return function(*args, **kwargs)
+        else:
+            with entered_on_loop(manager) as context, failure:
+                return context.run(function, *args, **kwargs)
+        raise failure.problem
+
+    return call
+
+
+def _async_within(hook: Function, function: Function, current_job: Callable[[], JobMessage]) -> Function:
+    async def call(*args: Any, **kwargs: Any) -> Any:
+        manager, failure = hook(current_job()), _Failure()
+        if isinstance(manager, AbstractContextManager):
+            with manager, failure:
+                return await function(*args, **kwargs)
+        else:
+            async with manager:
+                with failure:
+                    return await function(*args, **kwargs)
+        raise failure.problem
+
+    return call
+
+
+class _Failure:
+    """Keeps the function's exception. Its job has no result, so it fails even if a hook swallows that."""
+
+    problem: BaseException
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, problem: BaseException | None, _traceback: object) -> None:
+        if problem is not None:
+            self.problem = problem

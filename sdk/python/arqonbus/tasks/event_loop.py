@@ -1,0 +1,75 @@
+"""The event loop of a process's `async` tasks and hooks. There is one, so that they can share clients and locks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Awaitable, Iterator
+from concurrent import futures
+from contextlib import AbstractAsyncContextManager, contextmanager
+from contextvars import Context, copy_context
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+_loops: dict[int, asyncio.AbstractEventLoop] = {}
+_lock = threading.Lock()
+
+
+def event_loop() -> asyncio.AbstractEventLoop:
+    """Runs in a thread of its own, from its first use."""
+    with _lock:
+        if (process := os.getpid()) not in _loops:
+            _loops[process] = asyncio.new_event_loop()
+            threading.Thread(target=_loops[process].run_forever, name="arqonbus-tasks", daemon=True).start()
+        return _loops[process]
+
+
+def run_on_loop(awaitable: Awaitable[T]) -> T:
+    """Blocks this thread until the loop has awaited it."""
+    return _start(awaitable).result()
+
+
+@contextmanager
+def entered_on_loop(manager: AbstractAsyncContextManager[object]) -> Iterator[Context]:
+    """An `async with` for a thread. Yields the context variables that the manager has set.
+
+    One asyncio task enters and exits the manager, as task groups require.
+    """
+    entered: futures.Future[Context] = futures.Future()
+    ended: futures.Future[BaseException | None] = futures.Future()
+    ended.set_running_or_notify_cancel()
+
+    async def hold() -> None:
+        async with manager:
+            entered.set_result(copy_context())
+            if (problem := await asyncio.wrap_future(ended)) is not None:
+                raise problem
+
+    held = _start(hold())
+    failure = None
+    try:
+        either: list[futures.Future[Any]] = [entered, held]
+        futures.wait(either, return_when=futures.FIRST_COMPLETED)
+        if entered.done():
+            yield entered.result()
+    except BaseException as problem:  # noqa: BLE001 - `held` raises it, unless the manager handles it
+        failure = problem
+    ended.set_result(failure)
+    held.result()
+
+
+def _start(awaitable: Awaitable[T]) -> futures.Future[T]:
+    outcome: futures.Future[T] = futures.Future()
+
+    async def settle() -> None:
+        try:
+            outcome.set_result(await awaitable)
+        except BaseException as problem:  # noqa: BLE001 - `SystemExit` would end the loop of all tasks
+            outcome.set_exception(problem)
+
+    started = asyncio.run_coroutine_threadsafe(settle(), event_loop())
+    # The loop has only weak references to its tasks.
+    outcome.add_done_callback(lambda _: started)
+    return outcome
