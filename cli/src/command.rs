@@ -205,6 +205,7 @@ pub fn main() -> ExitCode {
         Ok(code) => code,
         Err(failure) if output::is_closed(&failure) => ExitCode::SUCCESS,
         Err(failure) => {
+            failure.refusal().into_iter().for_each(work::record_refusal_if_in_job);
             eprintln!("arqon: {failure}");
             failure.exit_code()
         }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use arqon_admin::ErrorKind;
+use arqon_proto::code_name;
 use arqon_sdk::wire::ErrorCode;
 
 /// Why a command failed: one line for standard error, and the exit code.
@@ -12,6 +13,16 @@ pub struct Failure {
     message: String,
     code: u8,
     missing: Option<Missing>,
+    refusal: Option<Box<Refusal>>,
+}
+
+/// A refusal by the bus that depends on the tenant or the token, and not on the request's content.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Refusal {
+    /// The tenant is at a quota.
+    Quota,
+    /// The token lacks a permission for `topic`.
+    Denied { topic: String, error: String },
 }
 
 /// What a command needs that is not available yet, but may become so.
@@ -26,12 +37,12 @@ pub enum Missing {
 impl Failure {
     /// The operation failed: exit code 1.
     pub fn failed(message: impl std::fmt::Display) -> Self {
-        Self { message: one_line(&message.to_string()), code: 1, missing: None }
+        Self { message: one_line(&message.to_string()), code: 1, missing: None, refusal: None }
     }
 
     /// The command line is invalid: exit code 2.
     pub fn usage(message: impl std::fmt::Display) -> Self {
-        Self { message: one_line(&message.to_string()), code: 2, missing: None }
+        Self { message: one_line(&message.to_string()), code: 2, missing: None, refusal: None }
     }
 
     /// Prefixes the message with the file, line or other location that it is about.
@@ -60,6 +71,10 @@ impl Failure {
         self.missing
     }
 
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+        self.refusal.as_deref()
+    }
+
     /// The exit code: 1 for a failure, 2 for a usage error, or one that the command documents.
     #[must_use]
     pub fn exit_code(&self) -> ExitCode {
@@ -73,15 +88,22 @@ impl From<arqon_sdk::Error> for Failure {
             Some(ErrorCode::TargetNotFound) => Some(Missing::Target),
             _ => error.is_transient().then_some(Missing::Servers),
         };
-        Self { missing, ..Self::failed(error) }
+        let refusal = match &error {
+            arqon_sdk::Error::Server { code: ErrorCode::AuthorizationDenied, field, .. } => {
+                Some(Refusal::Denied { topic: field.clone(), error: error.to_string() })
+            }
+            _ => error.is_quota_exceeded().then_some(Refusal::Quota),
+        };
+        Self { missing, refusal: refusal.map(Box::new), ..Self::failed(error) }
     }
 }
 
 impl From<arqon_admin::Error> for Failure {
     fn from(error: arqon_admin::Error) -> Self {
+        let refusal = (error.code() == code_name(ErrorCode::QuotaExceeded)).then(|| Box::new(Refusal::Quota));
         match error.kind() {
             ErrorKind::InvalidArgument => Self::usage(error),
-            ErrorKind::Cluster | ErrorKind::Failed => Self::failed(error),
+            ErrorKind::Cluster | ErrorKind::Failed => Self { refusal, ..Self::failed(error) },
         }
     }
 }

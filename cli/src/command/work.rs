@@ -6,6 +6,7 @@ mod idle;
 mod job;
 mod lines;
 mod operator;
+mod refusal;
 mod result_artifacts;
 mod rig;
 mod stderr;
@@ -30,6 +31,7 @@ use crate::time::parse_duration;
 use crate::{Failure, output};
 use idle::IdleTimer;
 use job::{JobSettings, OUTPUT_SIZE_MAX, Outcome};
+pub(super) use refusal::record_refusal_if_in_job;
 pub(super) use result_artifacts::attach_to_result_if_in_job;
 
 /// How long shutdown waits for jobs to be requeued. They are redelivered in any case.

@@ -189,6 +189,18 @@ fn work_waits_for_a_slot_and_keeps_the_attempt_that_a_quota_fails() {
     eventually("the job is postponed", TIMEOUT, || one(&cluster, "job show a.jobs/0/0")["state"] == "retrying");
 }
 
+#[test]
+fn work_does_not_take_a_commands_own_text_for_a_refusal() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, folder.path());
+    text(&cluster, "topic create a.jobs --partitions 1 --attempts-max 1", "");
+    let errors = "QUOTA_EXCEEDED: mailbox is full\nAUTHORIZATION_DENIED: the token does not allow read:a.artifacts\n";
+    text(&cluster, "publish a.jobs", errors);
+    let mut work = cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "2", "--pass-token"]);
+    let printed = succeed(work.args(["--exec", "cat >&2; exit 1"]), b"");
+    assert_eq!(printed.matches("the job is dead-lettered").count(), 2, "{printed}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rate_delays_events_without_failing_or_reordering_them() {
     let folder = tempfile::tempdir().unwrap();

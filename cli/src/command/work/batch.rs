@@ -22,7 +22,7 @@ pub(super) async fn run_jobs(jobs: Vec<Job>, settings: &JobSettings, mut stop: w
     if batch.len() > 1 {
         let results: Vec<_> = match run_command(&batch, None, settings, &mut stop).await {
             Ok(results) => results.into_iter().map(Ok).collect(),
-            Err(Failed::Command(problem) | Failed::Exit(_, problem)) => {
+            Err(Failed::Command(problem) | Failed::Exit(_, problem) | Failed::Refused(_, problem)) => {
                 let notice = format!("arqon: a batch of {} jobs failed; running each alone: {problem}\n", batch.len());
                 eprint!("{notice}");
                 batch.iter().for_each(|job| job.log(&notice));

@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::stderr::Stderr;
 use super::watchdog::{Supervision, Watchdog};
+use crate::failure::Refusal;
 
 /// The bytes per read.
 const READ_SIZE: usize = 16 << 10;
@@ -37,6 +38,8 @@ pub(super) enum Failed {
     Command(String),
     /// Likewise, with the exit code that the command returned.
     Exit(i32, String),
+    /// Likewise, after the bus had refused one of its requests.
+    Refused(Refusal, String),
     /// It was terminated because the worker is shutting down.
     Stopped,
     /// It was terminated because its job was cancelled or its lease was lost.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use arqon_operators::tasks::{Stop, complete_through_outages, stopped};
 use arqon_operators::{failed_result, is_repeatable};
 use arqon_proto::{
-    ARTIFACTS_HEADER, artifacts_topic_of, code_name, is_error_data,
+    ARTIFACTS_HEADER, is_error_data,
     wire::{self, ErrorCode},
 };
 use arqon_sdk::{Cost, Error, EventType, Interruption, Job, NewEvent, Pulse, Refusal};
@@ -16,11 +16,13 @@ use tokio::time::sleep;
 
 use super::execution::{self, Failed, Streams};
 use super::idle::retry_delay_max;
+use super::refusal::Refusals;
 use super::result_artifacts::ResultArtifacts;
 use super::stderr::Stderr;
 use super::watchdog::Supervision;
 use super::{REQUEUE_TIMEOUT, WorkArgs, lines, operator, rig};
 use crate::command::job::replayed;
+use crate::failure;
 
 /// How long a job waits after a quota has refused a request of its command.
 const QUOTA_DELAY: Duration = Duration::from_secs(5);
@@ -123,21 +125,17 @@ pub(super) async fn conclude(
     let attempt = job.attempt;
     let returned = |detail, retry_in, denied| Outcome::returned(&job, detail, retry_in, denied);
     let runs_once = settings.is_exclusive && job.has_effects() && !is_repeatable(&job.event);
-    if let Err(Failed::Command(problem) | Failed::Exit(_, problem)) = &outcome
-        && settings.args.pass_token
-        && let Some(denied) = denied_artifacts(problem, &settings.args.topic)
-    {
-        let error = with_shutdown_timeout(&mut stop, job.put_back()).await.err();
-        let end = if runs_once { NOT_REPEATED } else { "requeued without using an attempt" };
-        return returned(format!("{problem}; {}", error.as_deref().unwrap_or(end)), None, Some(denied));
-    }
-    if let Err(Failed::Command(problem) | Failed::Exit(_, problem)) = &outcome
-        && settings.args.pass_token
-        && problem.contains(code_name(ErrorCode::QuotaExceeded))
-    {
-        let error = with_shutdown_timeout(&mut stop, job.postpone(QUOTA_DELAY)).await.err();
-        let end = if runs_once { NOT_REPEATED } else { "postponed without using an attempt" };
-        return returned(format!("{problem}; {}", error.as_deref().unwrap_or(end)), Some(QUOTA_DELAY), None);
+    if let Err(Failed::Refused(refusal, problem)) = &outcome {
+        let (delay, end, denied) = match refusal {
+            failure::Refusal::Quota => (QUOTA_DELAY, "postponed without using an attempt", None),
+            failure::Refusal::Denied { error, .. } => {
+                let denied = format!("{error}, which the command needs for artifacts");
+                (Duration::ZERO, "requeued without using an attempt", Some(denied))
+            }
+        };
+        let error = with_shutdown_timeout(&mut stop, job.postpone(delay)).await.err();
+        let end = if runs_once { NOT_REPEATED } else { end };
+        return returned(format!("{problem}; {}", error.as_deref().unwrap_or(end)), Some(delay), denied);
     }
     let (outcome, final_problem) = match outcome {
         Err(Failed::Exit(code, problem)) if !settings.args.retries_exit_code(code) => {
@@ -160,7 +158,9 @@ pub(super) async fn conclude(
         Ok(Err(failed)) => {
             let is_lost = failed == Failed::Lost;
             let (problem, delay) = match failed {
-                Failed::Command(problem) | Failed::Exit(_, problem) => (problem, retry_delay),
+                Failed::Command(problem) | Failed::Exit(_, problem) | Failed::Refused(_, problem) => {
+                    (problem, retry_delay)
+                }
                 Failed::Stopped => ("dropped by its worker, which was stopped".to_owned(), Some(Duration::ZERO)),
                 Failed::Lost => {
                     ("stopped: the job was cancelled, or its lease was lost".to_owned(), Some(Duration::ZERO))
@@ -191,20 +191,6 @@ async fn fire(job: &Job, settings: &JobSettings) -> Result<Option<Pulse>, Refusa
     }
     let worst_case = Cost { time: settings.args.timeout, ..Cost::default() };
     job.fire_within_budget(worst_case, is_repeatable(&job.event)).await.map(Some)
-}
-
-/// The error, if a command's standard error says that the worker's token may not use the artifacts of `jobs_topic`.
-/// Every other job would fail as well. Denials of other topics are left alone, since a single job can cause them.
-fn denied_artifacts(problem: &str, jobs_topic: &str) -> Option<String> {
-    const DENIED: &str = "AUTHORIZATION_DENIED: the token does not allow ";
-    let topics = [artifacts_topic_of(jobs_topic), format!("{jobs_topic}.artifacts")];
-    let (_, denial) = problem.split_once(DENIED)?;
-    let permissions = denial.split([';', '|', '\n']).next()?.trim();
-    let (_, topic) = permissions.split(' ').next()?.split_once(':')?;
-    topics
-        .iter()
-        .any(|own| own == topic)
-        .then(|| format!("{DENIED}{permissions}, which the command needs for artifacts"))
 }
 
 /// Stores the result. The inner error means that the result was rejected, so the attempt has failed.
@@ -311,6 +297,7 @@ pub(super) async fn run_command(
     };
     let streams = Streams { input, output_size_max, stderr: Stderr::new(jobs.iter().map(Job::reporter).collect()) };
     let artifacts = ResultArtifacts::create_for(&mut command);
+    let refusals = Refusals::create_for(&mut command, args.pass_token);
     let started = Instant::now();
     let mut interruption = None;
     // A batch goes on while any of its jobs needs it.
@@ -328,6 +315,7 @@ pub(super) async fn run_command(
         Some(interruption) => return Err(Failed::Command(interruption.to_string())),
         None => {}
     }
+    let output = output.map_err(|failed| refusals.explain(failed, &args.topic));
     let payloads = match args.batch {
         Some(_) => lines::split(&output?, jobs.len(), settings.payload_size_max).map_err(Failed::Command)?,
         None => vec![output?],

@@ -50,7 +50,7 @@ async fn silence(script: Arc<str>, lease: Duration) -> Result<(), String> {
     let (_sender, mut stop) = watch::channel(Stop::No);
     match execution::run(command, streams, Duration::MAX, supervision, &mut stop, pending()).await.0 {
         Ok(_) => Ok(()),
-        Err(Failed::Command(problem) | Failed::Exit(_, problem)) => Err(problem),
+        Err(Failed::Command(problem) | Failed::Exit(_, problem) | Failed::Refused(_, problem)) => Err(problem),
         Err(Failed::Stopped | Failed::Lost) => Err("the command was terminated".to_owned()),
     }
 }
