@@ -57,11 +57,11 @@ from .sweeps.point import SweepPoint
 from .sweeps.sweep import AsyncSweep, Sweep
 from .tasks.app import App
 from .tasks.calls import Call, TaskHandle
-from .tasks.handler import current_job
 from .tasks.mapping import TaskMap
 from .tasks.options import TaskOptions
 from .tasks.task import Task
 from .values.event import Cause, EventOptions, JobOptions, JobOutcome, new_event
+from .worker.current_job import current_job
 from .worker.job import AsyncJobMessage, JobMessage, JobOver, NoJob, Retry
 from .worker.leases import Job, Worker
 from .worker.operator import OperatorOptions, SubscribeOptions

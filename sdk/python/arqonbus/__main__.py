@@ -23,6 +23,7 @@ from .tasks.serving import load, serve
 from .tasks.sources import Sources
 from .tasks.supervisor import EX_CONFIG, EX_SOFTWARE, EX_TEMPFAIL, SOCKET_VARIABLE, Members, inherited_member, supervise
 from .values.event import parse_duration
+from .worker.current_job import dedicate_process
 from .worker.logs import configure_logging
 
 PROCESS_COUNT_MAX = 1_024
@@ -117,6 +118,7 @@ def parse() -> argparse.Namespace:
 def run_worker(arguments: argparse.Namespace) -> int:
     require_unix("the worker")
     sources = Sources([Path(), Path(arguments.app.partition(":")[0]).parent]) if arguments.reload else None
+    dedicate_process()
     if arguments.concurrency is None and not (arguments.offer or arguments.pool or arguments.admin_listen):
         return supervise(arguments.processes, arguments.drain, None, sources)
     with ExitStack() as stack:

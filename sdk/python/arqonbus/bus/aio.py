@@ -110,7 +110,7 @@ class AsyncConsumer(AsyncReader):
     def __init__(self, connection: Connection, core: _core.Consumer) -> None:
         super().__init__()
         self._core, self._yield_sometimes = core, Yielder()
-        connection.resources.add(self)
+        connection.add(self)
 
     async def _next(self) -> Event | None:
         await self._yield_sometimes()
@@ -135,7 +135,7 @@ class AsyncGroupConsumer(AsyncReader):
         super().__init__()
         self._core, self._on_change, self._yield_sometimes = core, on_change, Yielder()
         self.partitions: set[int] = set()
-        connection.resources.add(self)
+        connection.add(self)
 
     async def _next(self) -> Event | None:
         await self._yield_sometimes()
@@ -173,7 +173,7 @@ class AsyncStreamReader(AsyncSource[StreamItem]):
     def __init__(self, connection: Connection, core: _core.StreamReader) -> None:
         super().__init__()
         self._core, self._yield_sometimes = core, Yielder()
-        connection.resources.add(self)
+        connection.add(self)
 
     async def _next(self) -> StreamItem | None:
         await self._yield_sometimes()
@@ -231,7 +231,7 @@ class AsyncWorker(AsyncSource[AsyncJob]):
     def __init__(self, connection: Connection, core: _core.Worker) -> None:
         super().__init__()
         self._core = core
-        connection.resources.add(self)
+        connection.add(self)
 
     def __aiter__(self) -> AsyncIterator[AsyncJob]:
         async def jobs() -> AsyncIterator[AsyncJob]:

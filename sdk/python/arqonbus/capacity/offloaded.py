@@ -6,9 +6,7 @@ a successful call leaves behind may be a service for later calls, and is not awa
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable
-from concurrent import futures as executors
 from concurrent.futures import Future
 from typing import Any
 
@@ -17,6 +15,15 @@ from ..runtime.context import current
 _running: dict[str, set[Future[Any]]] = {}
 """By claim."""
 _abandoned: set[str] = set()
+
+
+def record(future: Future[Any]) -> None:
+    """Adds work that the caller has submitted to a pool."""
+    executions = current.get()
+    if executions and not executions[0].has_returned and (claim := executions[0].claim):
+        futures = _running.setdefault(claim.id, set())
+        futures.add(future)
+        future.add_done_callback(futures.discard)
 
 
 def abandon(claim_id: str) -> None:
@@ -38,23 +45,3 @@ def after_abandoned_work(claim_id: str, release: Callable[[], None]) -> None:
         return release()
 
     await_next()
-
-
-def _recording(submit: Callable[..., Future[Any]]) -> Callable[..., Future[Any]]:
-    @functools.wraps(submit)
-    def submit_and_record(*args: Any, **kwargs: Any) -> Future[Any]:
-        future = submit(*args, **kwargs)
-        executions = current.get()
-        if executions and not executions[0].has_returned and (claim := executions[0].claim):
-            futures = _running.setdefault(claim.id, set())
-            futures.add(future)
-            future.add_done_callback(futures.discard)
-        return future
-
-    return submit_and_record
-
-
-@functools.cache
-def install() -> None:
-    for executor in executors.ThreadPoolExecutor, executors.ProcessPoolExecutor:
-        executor.submit = _recording(executor.submit)  # type: ignore[method-assign]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
 from base64 import b64encode
 from hashlib import sha256
 from typing import Any
 
 from .._core import NewEvent
+from ..runtime.locks import new_lock
 
 CALL_COUNT_MAX = 50
 ENTRIES_SIZE_MAX = 16 << 10
@@ -30,7 +30,7 @@ class CallLog:
     """Its memory is bounded, and any thread may add to it."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = new_lock()
         self._entries: list[tuple[dict[str, Any], bytes | None]] | None = []
         self._size = 0
         self._sums: dict[str, int] = {}

@@ -97,7 +97,7 @@ class Consumer(Reader):
         """Use `BusClient.consume`."""
         super().__init__()
         self._core = core
-        connection.resources.add(self)
+        connection.add(self)
 
     def _next(self, remaining: Remaining) -> Event | None:
         while (event := self._core.take()) is None:
@@ -127,7 +127,7 @@ class GroupConsumer(Reader):
         self._core, self._on_change = core, on_change
         self.partitions: set[int] = set()
         """The currently assigned partitions."""
-        connection.resources.add(self)
+        connection.add(self)
 
     def _next(self, remaining: Remaining) -> Event | None:
         while True:

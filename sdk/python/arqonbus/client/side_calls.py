@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, NoReturn, cast
 from .. import _core
 from .._core import NewEvent, Receipt
 from ..errors import Invalid
+from ..runtime.locks import new_lock
 from ..runtime.threads import starters
 from .call_log import Position
 from .parents import executions_of
@@ -24,7 +24,7 @@ CAPTURED_OFFSET = -1
 """In the receipt of a captured call, which is stored nowhere."""
 
 _is_recorded: ContextVar[bool] = ContextVar("arqonbus_records_calls", default=True)
-_sends_lock = threading.Lock()
+_sends_lock = new_lock()
 
 
 @contextmanager

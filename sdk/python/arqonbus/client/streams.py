@@ -93,7 +93,7 @@ class StreamReader(Source[StreamItem]):
         """Use `BusClient.read_streams`."""
         super().__init__()
         self._core = core
-        connection.resources.add(self)
+        connection.add(self)
 
     def _next(self, remaining: Remaining) -> StreamItem | None:
         while (item := self._core.take()) is None:
@@ -115,7 +115,7 @@ class WriterBase:
     def __init__(self, connection: Connection, core: _core.StreamWriter, stream: str) -> None:
         """Use `begin_stream` or `resume_stream` of the client."""
         self._core, self.stream = core, stream
-        connection.resources.add(self)
+        connection.add(self)
         guard_exit()
 
     @property

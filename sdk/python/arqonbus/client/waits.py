@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from ..capacity.member import members
 from ..runtime.connection import WARNING_INTERVAL, logger
-from ..runtime.context import current
-from ..runtime.effects import ORIGIN_ATTRIBUTE
+from ..runtime.locks import new_lock
+from ..runtime.threads import starters
 
 if TYPE_CHECKING:
     from ..runtime.context import Execution
@@ -37,7 +37,7 @@ class Wait:
 
 
 _waits: set[Wait] = set()
-_lock = threading.Lock()
+_lock = new_lock()
 _watched_process = 0
 _logged_at: dict[tuple[str, str], float] = {}
 
@@ -46,8 +46,7 @@ _logged_at: dict[tuple[str, str], float] = {}
 def for_job(topic: str) -> Iterator[None]:
     """Wraps a wait for a job of `topic`."""
     global _watched_process
-    origin = getattr(threading.current_thread(), ORIGIN_ATTRIBUTE, None)
-    executions = current.get() or (origin.executions if origin else ())
+    executions = starters()
     if not executions or executions[0].has_returned or executions[0].run.process != os.getpid():
         yield
         return

@@ -17,7 +17,7 @@ from typing import Any, Literal, NoReturn, Protocol
 
 from .. import _core
 from ..errors import BusError, Closed, Invalid, UnknownOutcome
-from .process import EXIT_SECONDS, guard_exit, is_child
+from .process import EXIT_SECONDS, guard_child_exit
 
 logger = logging.getLogger("arqonbus")
 WARNING_INTERVAL = 60.0
@@ -143,8 +143,11 @@ class Connection:
         self.producers: dict[str, _core.Producer] = {}
         self.resources: weakref.WeakSet[Resource] = weakref.WeakSet()
         _open.add(self)
-        if is_child():
-            guard_exit()
+
+    def add(self, resource: Resource) -> None:
+        """Closes the resource with the client, or when the process exits."""
+        self.resources.add(resource)
+        guard_child_exit()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a bus client cannot be pickled or passed to another process: call connect() in that process")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
 
 from .._core import Event, Pending
 from ..errors import Invalid
+from . import threads
 
 T = TypeVar("T")
 
@@ -35,33 +35,31 @@ loop_replay: ContextVar[tuple[tuple[str, str, bool] | None, Callable[[], object]
 scoped_job: ContextVar[Event | None] = ContextVar("arqonbus_scoped_job", default=None)
 """The job of `with job.scope():`."""
 
-ORIGIN_ATTRIBUTE = "_arqonbus_origin"
-"""On a thread that a handler has started, a `threads.Origin`."""
-
 EFFECTS_VARIABLE = "ARQON_JOB_EFFECTS"
+"""Set in the processes that a worker starts: 0 for a replay without effects, and otherwise 1."""
 _process_has_effects = os.environ.get(EFFECTS_VARIABLE) != "0"
-"""`arqon work` sets the variable for its command, and a handler for its subprocesses."""
 
 
-def forbid_effects() -> None:
-    """For the rest of this process, and for its children."""
+def _set_process_effects(value: str) -> None:
     global _process_has_effects
-    _process_has_effects = False
-    os.environ[EFFECTS_VARIABLE] = "0"
+    _process_has_effects = value != "0"
+    os.environ[EFFECTS_VARIABLE] = value
 
 
-class WithoutEffects:
-    """Calls `forbid_effects` in the process that unpickles it."""
+class ChildEffects(NamedTuple):
+    """Sets `EFFECTS_VARIABLE` in the process that unpickles it. A fork server's children get no environment from us."""
 
-    def __reduce__(self) -> tuple[Callable[[], None], tuple[()]]:
-        return forbid_effects, ()
+    value: str
+
+    def __reduce__(self) -> tuple[Callable[[str], None], tuple[str]]:
+        return _set_process_effects, (self.value,)
 
 
 def replay_of(client: object) -> tuple[str, str, bool] | None:
     """The caller's replay. The client that a handler is given knows it in other threads too."""
     loop = loop_replay.get()
     replay = getattr(client, "_replay", None) or current_replay.get() or (loop[0] if loop and loop[1]() else None)
-    return replay or getattr(getattr(threading.current_thread(), ORIGIN_ATTRIBUTE, None), "replay", None)
+    return replay or (None if (origin := threads.origin()) is None else origin.replay)
 
 
 def has_effects(client: object = None) -> bool:

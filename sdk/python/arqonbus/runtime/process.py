@@ -63,7 +63,8 @@ def is_child() -> bool:
 def guard_exit() -> None:
     """Makes `os._exit` silence hardware and flush buffered events, and in a child process SIGTERM too.
 
-    That is how `multiprocessing` and most other users of `fork` end a child, and Python has no hook for either.
+    That is how `multiprocessing` and most other users of `fork` end a child, and Python has no hook for either. Call
+    this only once the process has something to lose.
     """
     global _is_guarded, _os_exit
     if _is_guarded:
@@ -73,6 +74,12 @@ def guard_exit() -> None:
         _os_exit, os._exit = os._exit, _exit
     if is_child() and hasattr(_core, "flush_on_sigterm"):
         _core.flush_on_sigterm()
+
+
+def guard_child_exit() -> None:
+    """For a process that holds leases or offsets, which a `multiprocessing` child settles when it exits."""
+    if is_child():
+        guard_exit()
 
 
 def _exit(status: int) -> NoReturn:

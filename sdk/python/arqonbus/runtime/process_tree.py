@@ -10,6 +10,7 @@ import select
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -56,17 +57,14 @@ def _processes() -> dict[int, Status]:
 
 
 def _from_ps(*selection: str) -> dict[int, Status]:
-    """This avoids `subprocess`, which would adopt `ps` for the running job."""
-    reader, writer = os.pipe()
-    with open(reader) as output:
-        try:
-            command = ["ps", *selection, "-o", "stat=", "-o", "pid=", "-o", "ppid=", "-o", "pgid="]
-            ps = os.posix_spawn("/bin/ps", command, {}, file_actions=[(os.POSIX_SPAWN_DUP2, writer, 1)])
-        finally:
-            os.close(writer)
+    """`subprocess` would adopt `ps` for the running job, and a child that another job forks would keep a pipe open."""
+    with tempfile.TemporaryFile("w+") as output:
+        command = ["ps", *selection, "-o", "stat=", "-o", "pid=", "-o", "ppid=", "-o", "pgid="]
+        ps = os.posix_spawn("/bin/ps", command, {}, file_actions=[(os.POSIX_SPAWN_DUP2, output.fileno(), 1)])
+        with suppress(ChildProcessError):
+            os.waitpid(ps, 0)
+        output.seek(0)
         rows = [line.split() for line in output]
-    with suppress(ChildProcessError):
-        os.waitpid(ps, 0)
     found = {}
     for state, pid, parent, group in rows:
         with suppress(OSError):

@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import selectors
 from collections.abc import AsyncIterator, Callable, Iterator
-from functools import cached_property
 from types import TracebackType
 from typing import Any, Self
 
@@ -14,6 +13,7 @@ from .. import _core
 from ..client import waits
 from ..client.progress import QUIET_SECONDS
 from ..runtime.effects import require_effects
+from ..runtime.locks import cached_property
 from ..runtime.signals import DeferredInterrupts
 from ..runtime.waiting import run_blocking
 from ..runtime.wakeup import watch

@@ -12,7 +12,6 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from functools import cached_property
 from hashlib import sha256
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -31,6 +30,7 @@ from ..errors import AccessDenied, BusError, OffsetOutOfRange
 from ..runtime.connection import logger
 from ..runtime.context import current
 from ..runtime.effects import scoped_job
+from ..runtime.locks import cached_property
 from ..runtime.waiting import run_blocking
 from ..sweeps.base import RERUN_HEADER
 from ..values.event import JobOptions, new_event

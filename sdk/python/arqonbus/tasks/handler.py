@@ -47,15 +47,6 @@ STEP_POLL_MIN, STEP_POLL_MAX = 0.05, 30.0
 """Seconds between two checks of the steps that the members of a join have handed over to."""
 
 
-def current_job() -> JobMessage:
-    """The job that the calling task runs, for `progress`, `log`, `attempt`, `is_lost` and `has_effects`.
-
-    In a direct call of the function, it is a stand-in. In a batch, it is the first job.
-    """
-    executions = current.get()
-    return JobMessage._of(executions[0]) if executions else JobMessage({})
-
-
 class Handler:
     def __init__(self, task: Task[..., Any, Any]) -> None:
         self._task, self._signature = task, task._signature

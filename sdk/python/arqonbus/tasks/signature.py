@@ -8,13 +8,13 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date
-from functools import cached_property
 from inspect import Parameter
 from types import UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from .. import _core
 from ..errors import Invalid
+from ..runtime.locks import cached_property
 from ..values import arrays, codec, tables
 from ..values.event import new_event
 from ..values.tags import TaggedPayload

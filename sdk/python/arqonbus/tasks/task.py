@@ -12,6 +12,7 @@ from .._core import Topic
 from ..client import side_calls
 from ..client.progress import Progress
 from ..errors import Invalid
+from ..runtime.locks import cached_property
 from ..values import tables
 from ..values.arrays import class_of
 from ..values.event import JobOptions, new_event
@@ -58,7 +59,7 @@ class Task(Generic[P, R_co, Direct_co]):
                 f"{self.name} is a generator, but a job has one result; return a list", "INVALID", field=self.name
             )
 
-    @functools.cached_property
+    @cached_property
     def _signature(self) -> Signature:
         """Built on first use, because an annotation may name a class that is defined later."""
         return Signature(self.name, self.function, "batch_size" in self._options)

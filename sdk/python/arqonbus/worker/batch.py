@@ -17,7 +17,6 @@ from ..runtime.effects import current_replay
 from ..runtime.process import exit_child
 from ..runtime.waiting import blocking
 from ..values import tables
-from . import subprocesses
 from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, Execution, JobMessage, Retry, Stopped
 from .running import BlockingSemaphore, Routes, Run
 
@@ -39,8 +38,6 @@ class WorkerLoop:
         self._other_slots = asyncio.Semaphore(run.job_count_max - 1)
         self._returned: deque[tuple[int, int]] = deque(maxlen=run.job_count_max * (routes.default.batch_size or 1))
         """If one of these jobs comes back, no other worker was idle. It then waits here, or a busy topic would starve it."""
-        subprocesses.install()
-        threads.install()
 
     async def work(self) -> None:
         """Returns once the worker has stopped."""

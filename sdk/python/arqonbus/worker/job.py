@@ -75,7 +75,7 @@ class Stopped(Retry):
 
 
 class NoJob(BusError):
-    """A result was published outside a job's handler."""
+    """A result was published, or `current_job()` was called, outside a job's handler."""
 
 
 class JobOver(BusError):

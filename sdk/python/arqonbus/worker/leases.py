@@ -146,7 +146,7 @@ class Worker(Source[Job]):
         """Use `BusClient.worker`."""
         super().__init__()
         self._core = core
-        connection.resources.add(self)
+        connection.add(self)
 
     def __iter__(self) -> Iterator[Job]:
         """The body of the loop runs in the `scope` of its job."""

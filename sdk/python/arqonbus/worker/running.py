@@ -15,6 +15,8 @@ from ..errors import TimedOut
 from ..runtime.connection import logger
 from ..runtime.signals import is_main_thread, stop_handlers
 from ..runtime.waiting import Wait, blocking
+from . import patches
+from .current_job import running_workers
 from .handlers import ANY_SCHEMA
 from .job import Execution
 
@@ -144,6 +146,8 @@ class Run:
         self._executions: set[Execution] = set()
         self._is_closed = False
         self._failure: BaseException | None = None
+        patches.install()
+        running_workers.add(self)
 
     def enter(self, execution: Execution) -> None:
         """Adds an execution and updates the running job count reported to the bus."""
@@ -195,6 +199,7 @@ class Run:
                 await wait(worker.close(0.0))
         finally:
             self.shutdown.disarm()
+            running_workers.discard(self)
 
     def check(self) -> None:
         """Raises the error that ended the run, unless it was stopped on request."""

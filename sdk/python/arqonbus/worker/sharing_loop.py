@@ -42,7 +42,6 @@ class SharingLoop(WorkerLoop):
         """The longest recent call. It decays with each shorter one."""
         self._logged_at = -math.inf
         self._was_full = False
-        offloaded.install()
 
     async def _step(self) -> bool:
         self._routes.default.result_publisher.flush()

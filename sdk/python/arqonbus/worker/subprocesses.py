@@ -3,25 +3,23 @@
 If the handler merely raises, only the orphans of its failed commands end before the retry. Any other process may be a server
 that it keeps for later jobs.
 
-Handlers share a process, so only the call that starts a subprocess shows which job it belongs to. Python has no hook that
-reports the new process, so `install` wraps `subprocess.Popen` (which asyncio uses), `os.system` and `multiprocessing`.
-The wrappers also keep the processes of a replayed job from writing to the bus. Outside a handler they change nothing.
+`patches.py` routes `subprocess.Popen` (which asyncio uses), `os.system` and `multiprocessing` through this module.
 """
 
 from __future__ import annotations
 
 import asyncio
+import importlib
 import math
 import os
 import subprocess
-import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import cache, wraps
+from functools import cache
 from itertools import count, takewhile
 from typing import Any
 
@@ -29,8 +27,9 @@ from .._core import NewEvent
 from ..client.handles import HANDOVER_SCHEMA
 from ..runtime.connection import logger
 from ..runtime.context import current
-from ..runtime.effects import EFFECTS_VARIABLE, WithoutEffects, has_effects
+from ..runtime.effects import EFFECTS_VARIABLE, ChildEffects, has_effects
 from ..runtime.process_tree import MARK_VARIABLE, POLL_SECONDS, ProcessTree, Reaper, terminal_mark, wait_until
+from ..runtime.threads import starters
 from ..runtime.waiting import blocking
 from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, Execution, Retry, Stopped
 
@@ -46,7 +45,8 @@ CTRL_C_SECONDS = {-2: 2.0, 130: 2.0, 255: 0.1}
 RECENT_COMMAND_COUNT = 64
 """Bounded because a `Popen` may hold pipes."""
 
-_lock = threading.Lock()
+_lock = threading.RLock()
+"""Also held during a fork. A child would inherit the pipes of a starting reaper, and `Popen` would wait for it to exit."""
 _reaper: Reaper | None = None
 
 
@@ -197,83 +197,76 @@ def _adopt(pid: int, executions: Sequence[Execution], mark: str = "") -> Subproc
     return subprocesses
 
 
-def _with_variable(environment: Any, variable: str, text: str) -> dict[bytes, Any]:
+@cache
+def _warn_unwatched(problem: str) -> None:
+    logger.warning("subprocesses would survive a crash of this worker, because its reaper is not running: %s", problem)
+
+
+def _child_variables(environment: Any) -> dict[str, str]:
+    """What a process that the caller starts must know of its job, and would not find in `environment`."""
+    effects = "0" if not has_effects() else "1" if starters() else None
+    inherited = os.environ if environment is None else environment
+    return {} if effects is None or inherited.get(EFFECTS_VARIABLE) == effects else {EFFECTS_VARIABLE: effects}
+
+
+def _with_variables(environment: Any, variables: dict[str, str]) -> dict[bytes, Any]:
     if environment is None:
         import ctypes
 
         # `os.environ` lacks what `os.putenv` and C code have set.
         entries = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
         environment = dict(entry.partition(b"=")[::2] for entry in takewhile(bool, (entries[i] for i in count())))
-    return {os.fsencode(name): value for name, value in [*environment.items(), (variable, text)]}
+    return {os.fsencode(name): value for name, value in [*environment.items(), *variables.items()]}
 
 
-@cache
-def _warn_unwatched(problem: str) -> None:
-    logger.warning("subprocesses would survive a crash of this worker, because its reaper is not running: %s", problem)
+def popen(plain: Callable[..., None], process: Any, /, *arguments: Any, **options: Any) -> None:
+    executions = () if options.get("start_new_session") else _owners()
+    # `preexec_fn` is the seventh parameter, and `env` the eleventh. The leader of a session could not change its group.
+    has_own_setup = len(arguments) > 6 or options.get("preexec_fn") or options.get("process_group") is not None
+    variables = _child_variables(options.get("env")) if len(arguments) <= 10 else {}
+    if mark := terminal_mark() if executions and len(arguments) <= 6 else "":
+        variables[MARK_VARIABLE] = mark
+    elif executions and not has_own_setup:
+        # A session keeps orphans together, and keeps signals for the worker's group from them.
+        options["start_new_session"] = True
+    if variables:
+        options["env"] = _with_variables(options.get("env"), variables)
+    plain(process, *arguments, **options)
+    with suppress(ProcessLookupError):
+        is_owned = executions and not (has_own_setup and os.getsid(process.pid) == process.pid)
+        if is_owned and (subprocesses := _adopt(process.pid, executions, mark)):
+            subprocesses.commands.append((process, mark))
+            if mark:
+                subprocesses.on_terminal.append(process)
+
+
+def system(plain: Callable[[Any], int], command: Any) -> int:
+    if not _owners() and not _child_variables(None):
+        return plain(command)
+    code = subprocess.call(os.fspath(command), shell=True, close_fds=False)
+    return -code if code < 0 else code << 8
+
+
+def start_process(plain: Callable[[Any], None], process: Any) -> None:
+    module = getattr(getattr(process, "_target", None), "__module__", None) or ""
+    if variables := _child_variables(None):
+        process._arqonbus_effects = ChildEffects(variables[EFFECTS_VARIABLE])
+    plain(process)
+    if executions := _owners():
+        _adopt(process.pid, () if module.partition(".")[0] in POOL_PACKAGES else executions)
+
+
+def watch_forks() -> None:
+    # A child that is forked while another thread imports a module hangs when it imports that too.
+    with suppress(ImportError):
+        importlib.import_module("ctypes")
+    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_after_fork_in_child)
 
 
 def _after_fork_in_child() -> None:
-    global _lock, _reaper
+    global _reaper
+    _lock.release()
     if _reaper is not None:
         # The reaper acts when the last copy of its pipe is closed.
         _reaper.close()
     _reaper = None
-    _lock = threading.Lock()
-
-
-@cache
-def install() -> None:
-    if sys.platform == "win32":
-        return
-    from multiprocessing.process import BaseProcess
-
-    plain_popen: Any = subprocess.Popen.__init__
-    plain_system = os.system
-    plain_start = BaseProcess.start
-
-    @wraps(plain_popen)
-    def popen(process: Any, *arguments: Any, **options: Any) -> None:
-        executions = () if options.get("start_new_session") else _owners()
-        # `preexec_fn` is the seventh parameter. The leader of a session could not change its group.
-        has_own_setup = len(arguments) > 6 or options.get("preexec_fn") or options.get("process_group") is not None
-        mark = terminal_mark() if executions and len(arguments) <= 6 else ""
-        if not has_effects() and len(arguments) <= 10:  # `env` is the eleventh.
-            options["env"] = _with_variable(options.get("env"), EFFECTS_VARIABLE, "0")
-        if mark:
-            options["env"] = _with_variable(options.get("env"), MARK_VARIABLE, mark)
-        elif executions and not has_own_setup:
-            # A session keeps orphans together, and keeps signals for the worker's group from them.
-            options["start_new_session"] = True
-        plain_popen(process, *arguments, **options)
-        with suppress(ProcessLookupError):
-            if executions and not (has_own_setup and os.getsid(process.pid) == process.pid):
-                subprocesses = _adopt(process.pid, executions, mark)
-                if subprocesses:
-                    subprocesses.commands.append((process, mark))
-                if mark and subprocesses:
-                    subprocesses.on_terminal.append(process)
-
-    @wraps(plain_system)
-    def system(command: Any) -> int:
-        if not _owners() and has_effects():
-            return plain_system(command)
-        code = subprocess.call(os.fspath(command), shell=True, close_fds=False)
-        return -code if code < 0 else code << 8
-
-    @wraps(plain_start)
-    def start(process: Any) -> None:
-        module = getattr(getattr(process, "_target", None), "__module__", None) or ""
-        if not has_effects():
-            process._arqonbus_replay = WithoutEffects()
-        plain_start(process)
-        if executions := _owners():
-            _adopt(process.pid, () if module.partition(".")[0] in POOL_PACKAGES else executions)
-
-    system.__module__ = "os"  # For pickle, which finds a function by its name.
-    for owner, name, wrapper in (
-        (subprocess.Popen, "__init__", popen),
-        (os, "system", system),
-        (BaseProcess, "start", start),
-    ):
-        setattr(owner, name, wrapper)
-    os.register_at_fork(after_in_child=_after_fork_in_child)
