@@ -31,6 +31,7 @@ from ..runtime.waiting import blocking, run_blocking
 from ..values import arrays, codec
 from ..values.event import new_event, seconds
 from ..worker.batch import Unstarted, results_of
+from ..worker.current_job import current_job
 from ..worker.job import CANCEL_DELAY, Execution, JobMessage, Retry
 from ..worker.logs import log_failure
 from .around import wrapped
