@@ -121,6 +121,8 @@ pub use transport::fetch::Fetched;
 #[doc(hidden)]
 pub use worker::admission::Admission;
 #[doc(hidden)]
+pub use worker::executor;
+#[doc(hidden)]
 pub use worker::slots::Slots;
 #[doc(hidden)]
 pub use worker::turns::Turns;

@@ -6,6 +6,7 @@ mod cancellations;
 mod delivery;
 mod denial;
 mod exclusive;
+pub mod executor;
 mod expiry;
 mod idle_limits;
 mod isolation;
@@ -66,6 +67,8 @@ use crate::{error::Error, session::Session};
 
 /// Timeout for returning the remaining jobs on shutdown.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The reason of an attempt that a stop has used.
+const STOPPED: &str = "dropped by its worker, which stopped";
 
 /// Leases jobs from all partitions of a topic round-robin, holding at most [`WorkerOptions::parallelism`] at once.
 ///
@@ -142,6 +145,7 @@ impl Worker {
         let (sender, jobs) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared {
             gateway,
+            runs_at_most_once: description.exclusive || description.attempts_max == 1,
             options: options.clone(),
             approval: Approval::default(),
             admission: Admission::new(replays == Replays::Only && !is_in_app),
@@ -552,11 +556,21 @@ impl Worker {
     }
 
     /// Shuts down gracefully: stops leasing, waits up to `grace` for running jobs to be settled or dropped, then
-    /// returns the rest to the queue for immediate redelivery. Each of those consumes an attempt, and its [`Job::lost`]
-    /// resolves. Returns their number.
+    /// returns the rest to the queue for immediate redelivery. That consumes no attempt, unless the queue is exclusive
+    /// or allows only one. Their [`Job::lost`] resolves. Returns their number.
     ///
     /// If no server responds, this takes up to 1.5 s longer, and the jobs are redelivered when their leases expire.
     pub async fn close_within(&mut self, grace: Duration) -> usize {
+        self.close(grace, self.shared.runs_at_most_once).await
+    }
+
+    /// Like [`Worker::close_within`], after an error that a running job may have caused: each consumes an attempt.
+    #[doc(hidden)]
+    pub async fn abort_within(&mut self, grace: Duration) -> usize {
+        self.close(grace, true).await
+    }
+
+    async fn close(&mut self, grace: Duration, consumes_attempts: bool) -> usize {
         if self.stop(grace).await == 0 {
             return 0;
         }
@@ -568,7 +582,11 @@ impl Worker {
         for (queue_partition, leases) in self.shared.leases.end_all() {
             count += leases.len();
             let (reply, outcome) = oneshot::channel();
-            let settlement = Settlement::Nack { delay_ms: 0, reason: "dropped by its worker, which stopped".into() };
+            let settlement = if consumes_attempts {
+                Settlement::Nack { delay_ms: 0, reason: STOPPED.into() }
+            } else {
+                Settlement::Unstarted { delay_ms: 0 }
+            };
             self.shared.settle(SettleRequest {
                 queue_partition,
                 leases,

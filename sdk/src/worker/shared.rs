@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     pub(super) isolation: Arc<Isolation>,
     /// Set for an exclusive queue.
     pub(super) gateway: Option<Arc<Gateway>>,
+    /// Whether the queue is exclusive or allows one attempt. A job that has started must then use its attempt.
+    pub(super) runs_at_most_once: bool,
     pub(super) idle_limits: IdleLimits,
     /// Queue partitions to watch for cancellations.
     pub(super) watched: mpsc::UnboundedSender<QueuePartition>,

@@ -266,7 +266,7 @@ async fn close_within_requeues_unfinished_jobs_immediately() {
     let mut other = worker(&client, 2).await;
     let mut attempts = [next(&mut other).await, next(&mut other).await].map(|job| (job.event.offset, job.attempt));
     attempts.sort_unstable();
-    assert_eq!(attempts, [(0, 2), (2, 1)]);
+    assert_eq!(attempts, [(0, 1), (2, 1)], "a stop uses no attempt");
     assert_eq!(closing.close_within(TIMEOUT).await, 0, "nothing is held any more");
 }
 
