@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 from .. import _core
 from ..errors import Invalid
-from ..runtime.greenlets import is_patched
 from ..runtime.connection import logger
+from ..runtime.greenlets import is_patched
 
 SilenceHook = Callable[[], object]
 

@@ -215,9 +215,8 @@ def _read(task: Task[..., Any, Any], positions: list[tuple[int, int]]) -> Iterat
 
 
 def _arguments(task: Task[..., Any, Any], job: _core.Event) -> dict[str, Any]:
-    parsed: dict[str, Any] = job.json()
     try:
-        return task._signature.decode(job.payload, parsed)
+        return task._signature.read(job.payload)
     except Invalid:
         # The function has changed since.
-        return parsed
+        return cast("dict[str, Any]", job.json())

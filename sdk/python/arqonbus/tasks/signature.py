@@ -10,7 +10,7 @@ from contextlib import suppress
 from datetime import date
 from inspect import Parameter
 from types import UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, NoReturn, Union, cast, get_args, get_origin, get_type_hints
 
 from .. import _core
 from ..errors import Invalid
@@ -18,7 +18,7 @@ from ..runtime.locks import cached_property
 from ..values import arrays, codec, tables
 from ..values.event import new_event
 from ..values.tags import TaggedPayload
-from ..values.typed import Reader, object_type
+from ..values.typed import ObjectReader, Reader, object_type
 from .calls import Call
 from .equality import check_equal
 
@@ -45,8 +45,10 @@ class Signature:
         self._keywords = next((it.name for it in every if it.kind is Parameter.VAR_KEYWORD), None)
         self._variadic = next((it.name for it in every if it.kind is Parameter.VAR_POSITIONAL), None)
         self._has_positional = any(it.kind in (it.POSITIONAL_ONLY, it.VAR_POSITIONAL) for it in every)
+        self._positional = [it.name for it in every if it.kind in (it.POSITIONAL_ONLY, it.POSITIONAL_OR_KEYWORD)]
         self.names = list(self._parameters)
         self._known = frozenset(self.names)
+        self._first = next((name for name in self.names[:1] if name != self._variadic), None)
         if is_batched and (self._keywords or self._variadic or not self.names):
             raise Invalid(f"{name} is batched, so it needs named parameters only", "INVALID", field="batch_size")
         self._required = [
@@ -57,7 +59,7 @@ class Signature:
         if self._variadic:
             kinds[self._variadic] = list.__class_getitem__(kinds[self._variadic])
         self._kinds = kinds
-        self._arguments = Reader(object_type(name, kinds, ()), "")
+        self._arguments = ObjectReader(object_type(name, kinds, ()))
         self._others_kind = dict.__class_getitem__((str, hints.get(self._keywords or "", Any)))
         self._others = Reader(self._others_kind, "")
         self._result = Reader(_final(hints.get("return", Any)), "result")
@@ -65,8 +67,10 @@ class Signature:
     # Arguments
 
     def bind(self, positional: Sequence[Any], keywords: Mapping[str, Any]) -> Arguments:
-        if len(positional) == 1 and not keywords and self.names and self.names[0] != self._variadic:
-            return {self.names[0]: positional[0]}
+        if len(positional) == 1 and not keywords and self._first:
+            return {self._first: positional[0]}
+        if not keywords and len(positional) <= len(self._positional):
+            return dict(zip(self._positional, positional))
         self._check_known(keywords)
         try:
             arguments = dict(self._signature.bind_partial(*positional, **keywords).arguments)
@@ -77,8 +81,8 @@ class Signature:
 
     def bind_item(self, item: Any) -> Arguments:
         """The arguments for an item of `map`: a dict of them, a tuple of them, or the first one."""
-        if type(item) is not dict and type(item) in codec.JSON_TYPES:
-            return self.bind((item,), {})
+        if self._first and type(item) is not dict and type(item) in codec.JSON_TYPES:
+            return {self._first: item}
         if isinstance(item, Mapping):
             is_only = len(self.names) == 1 and not self._keywords
             if list(item) == self.names if is_only else not self.names or item.keys() & self.names:
@@ -128,8 +132,9 @@ class Signature:
 
     def encode(self, arguments: Arguments, joined: str | None = None) -> bytes:
         """The payload of a job. The parameter `joined` gets its value later."""
-        self._check_known(arguments)
-        self.check_complete(arguments if joined is None else arguments | {joined: None})
+        if arguments.keys() != self._known:
+            self._check_known(arguments)
+            self.check_complete(arguments if joined is None else arguments | {joined: None})
         # The members of a union may differ only in their unset fields.
         try:
             return self._encode(arguments, "sparse")
@@ -140,7 +145,9 @@ class Signature:
     def _encode(self, arguments: Arguments, form: codec.Form) -> bytes:
         payload = codec.dumps(arguments, form=form, root="")
         try:
-            received = self.decode(payload, codec.loads(payload) if self._keywords else {})
+            received = self._arguments.read(payload)
+            if self._keywords:
+                received = self._with_others(received, payload)
         except (TypeError, AttributeError) as problem:
             names = ", ".join(arguments)
             raise Invalid(
@@ -149,22 +156,41 @@ class Signature:
         check_equal(arguments, received, "")
         return payload
 
+    def read(self, payload: bytes) -> Arguments:
+        """Parses and validates a job's JSON in one pass. Raises `Invalid`. A join lacks its first argument."""
+        try:
+            # pydantic accepts these, and JSON has a tag for them.
+            if payload.find(b"NaN") >= 0 or payload.find(b"Infinity") >= 0:
+                json.loads(payload, parse_constant=_reject_constant)
+            arguments: Arguments = self._arguments.read(payload)
+        except Invalid as problem:
+            if problem.field:
+                raise
+            raise Invalid("the job's payload is not a JSON object", "INVALID", field="payload") from None
+        except (ValueError, RecursionError) as problem:
+            raise Invalid(f"the job's payload is not JSON: {problem}", "INVALID", field="payload") from None
+        return arguments if self._known.issuperset(arguments) else self._with_others(arguments, payload)
+
+    def read_values(self, values: Mapping[str, Any]) -> Arguments:
+        """Validates arguments that did not come as JSON: an array, or joined results, which may be plain text."""
+        return self._with_others(self._arguments.read_parsed(values, is_strict=False), None)
+
     def decode(self, payload: bytes | None, parsed: Mapping[str, Any]) -> Arguments:
-        """Validates the arguments that a job has. `payload` is their JSON, if they came in that form."""
-        reader = self._arguments
-        # A joined result may be plain text.
-        arguments: Arguments = reader.read_parsed(parsed, is_strict=False) if payload is None else reader.read(payload)
-        if not self._known.issuperset(parsed):
-            others = {name: value for name, value in parsed.items() if name not in self._known}
-            if self._keywords:
-                if payload is not None and codec.has_tags(payload):
-                    tagged = TaggedPayload(payload, self._others_kind).value
-                    others = {name: tagged[name] for name in others}
-                arguments |= self._others.read_parsed(others)
+        return self.read_values(parsed) if payload is None else self.read(payload)
+
+    def _with_others(self, read: Arguments, payload: bytes | None) -> Arguments:
+        """Validates the fields that no parameter names, as `**kwargs`."""
+        arguments = {name: value for name, value in read.items() if name in self._known}
+        others = {name: value for name, value in read.items() if name not in self._known}
+        if not self._keywords:
             # Any job may have this field.
             others.pop("job_id", None)
             self._check_known(others)
-        return arguments
+            return arguments
+        if others and payload is not None and codec.has_tags(payload):
+            tagged = TaggedPayload(payload, self._others_kind).value
+            others = {name: tagged[name] for name in others}
+        return arguments | cast(Arguments, self._others.read_parsed(others))
 
     def canonical(self, payload: bytes) -> bytes:
         """The same bytes for all payloads of one call, whatever the order of its dicts and the defaults it spells out."""
@@ -174,7 +200,7 @@ class Signature:
 
     def _texts(self, payload: bytes) -> dict[str, str]:
         """Each argument as `"name":value`, with sorted keys."""
-        arguments = self.decode(payload, codec.loads(payload))
+        arguments = self.read(payload)
         # What a type cannot write without loss, such as a secret, is compared as it was sent.
         with suppress(Invalid):
             payload = self._encode(arguments, "sparse")
@@ -250,6 +276,10 @@ class Signature:
                 # A worker in another language may answer with plain text.
                 pass
         return self._result.read_parsed(codec.value_of(result), is_strict=False)
+
+
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not a valid JSON number")
 
 
 def _element(field: str, kind: Any) -> Any:

@@ -17,6 +17,7 @@ import json
 import math
 import re
 import sys
+from _json import encode_basestring, make_encoder
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
@@ -141,14 +142,13 @@ def _dumped(record: Any, exclude: Any = None) -> Any:
 
 def dumps(value: object, *, form: Form = "plain", root: str = "payload") -> bytes:
     """Encodes a value. Raises `Invalid` with the path of the part that cannot be encoded."""
-    encoder = ENCODERS[form]
     try:
         try:
-            return encoder.encode(value).encode()
+            return _to_json(value, form)
         except (TypeError, ValueError):
             # The encoder has no hook for NaN or for keys.
             pass
-        return encoder.encode(_plain(value, form, root, "")).encode()
+        return _to_json(_plain(value, form, root, ""), form)
     except RecursionError:
         raise Invalid(
             f"{root} is not valid JSON: it is circular, or nested too deeply", "INVALID", field=root
@@ -237,12 +237,13 @@ def _table(table: Any, is_tagged: bool) -> Any:
     raise TypeError(f"this {type(table).__name__} would change; install pyarrow, and give each column a single type")
 
 
-ENCODERS = {
-    form: json.JSONEncoder(
-        allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=partial(_simplified, form)
-    )
-    for form in get_args(Form)
-}
+SIMPLIFIERS = {form: partial(_simplified, form) for form in get_args(Form)}
+
+
+def _to_json(value: object, form: Form) -> bytes:
+    """Compact UTF-8 without NaN. This is the encoder behind `json.dumps`, whose set-up costs more than a small value."""
+    encoder = make_encoder({}, SIMPLIFIERS[form], encode_basestring, None, ":", ",", False, False, False)
+    return "".join(encoder(value, 0)).encode()
 
 
 def has_tags(payload: bytes) -> bool:

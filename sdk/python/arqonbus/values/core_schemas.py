@@ -69,6 +69,13 @@ def nodes(schema: Node) -> Iterator[Node]:
 # Reading
 
 
+def keeping_unknown_keys(schema: Node) -> Node:
+    """For the schema of a TypedDict. The configuration `extra="allow"` would also apply to the records in it."""
+    if schema["type"] == "typed-dict":
+        return schema | {"extra_behavior": "allow"}
+    return schema | {"schema": keeping_unknown_keys(schema["schema"])}
+
+
 def parsed_validator(schema: Node, is_strict: bool) -> SchemaValidator:
     """Validates parsed JSON. A model, or a field that declares its mode, does not depend on `is_strict`."""
     return SchemaValidator(_for_parsed(schema, is_strict, follows_config=is_strict))

@@ -46,8 +46,8 @@ class Reader:
     def __init__(self, kind: Any, root: str, rules: Rules = "default") -> None:
         self._kind = kind
         self._root = root
-        self._adapter = adapter_of(kind, rules)
-        self._validator = self._adapter.validator
+        adapter = adapter_of(kind, rules)
+        self._schema, self._validator = adapter.core_schema, adapter.validator
         self._parsed_validators: dict[bool, Any] = {}
 
     def read(self, payload: bytes, *, raw: bool = False) -> Any:
@@ -69,7 +69,7 @@ class Reader:
         if is_strict not in self._parsed_validators:
             from .core_schemas import parsed_validator
 
-            self._parsed_validators[is_strict] = parsed_validator(self._adapter.core_schema, is_strict)
+            self._parsed_validators[is_strict] = parsed_validator(self._schema, is_strict)
         try:
             return self._parsed_validators[is_strict].validate_python(value, by_name=True)
         except ValueError as problem:
@@ -92,6 +92,19 @@ class Reader:
         reason = error["msg"].replace("Input should be", "expected").removeprefix("Value error, ")
         problem = "missing" if is_missing else f"{reprlib.repr(error['input'])}, {reason[:1].lower()}{reason[1:]}"
         return Invalid(f"{path} is {problem}", "INVALID", field=path)
+
+
+class ObjectReader(Reader):
+    """Reads an `object_type`, and passes its unknown keys through as they were parsed."""
+
+    def __init__(self, kind: Any) -> None:
+        from pydantic_core import SchemaValidator
+
+        from .core_schemas import keeping_unknown_keys
+
+        super().__init__(kind, "")
+        self._schema = keeping_unknown_keys(self._schema)
+        self._validator = SchemaValidator(self._schema, {"strict": CONFIG["strict"]})
 
 
 def _errors(problem: Any) -> list[dict[str, Any]]:

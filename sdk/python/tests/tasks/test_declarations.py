@@ -111,9 +111,9 @@ def test_nested_levels_keywords_and_joined_results_are_strict():
     with pytest.raises(Invalid, match="count"):
         read(Chain(1, Chain("2")), Chain)
     with pytest.raises(Invalid, match="armed"):
-        take._signature.decode(b'{"armed": "yes"}', {"armed": "yes"})
+        take._signature.read(b'{"armed": "yes"}')
     with pytest.raises(Invalid, match="first"):
-        take._signature.decode(None, {"first": ["yes"]})
+        take._signature.read_values({"first": ["yes"]})
 
 
 Masked = Annotated[str, PlainSerializer(lambda _: "***", when_used="json")]
@@ -163,3 +163,28 @@ def test_the_serializers_of_a_dataclass_run_and_a_refusal_omits_the_value(decora
     with pytest.raises(Invalid, match="^login.pin would arrive as") as refused:
         take.submit(Login(1234))
     assert "1234" not in str(refused.value)
+
+
+@dataclass
+class Size:
+    width: int
+
+
+def test_a_payload_is_checked_as_it_is_parsed():
+    def take(size: Size, scale: float = 1.0):
+        pass
+
+    read = App().task(take)._signature.read
+    assert read(b'{"size": {"width": 1, "depth": 2}, "job_id": "a"}') == {"size": Size(1)}
+    assert not hasattr(read(b'{"size": {"width": 1, "depth": 2}}')["size"], "depth")
+    for payload, message in {
+        b'{"size": {"width": "1"}}': "size.width is '1'",
+        b'{"other": 1}': "other is not a parameter",
+        b'{"scale": {"$float": "NaN"}, "other": 1}': "other is not a parameter",
+        b'{"scale": NaN}': "NaN is not a valid JSON number",
+        b"[1]": "not a JSON object",
+        b"\xff": "not JSON",
+        b"": "not JSON",
+    }.items():
+        with pytest.raises(Invalid, match=message):
+            read(payload)

@@ -22,7 +22,6 @@ from numpy.typing import NDArray
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, HttpUrl, JsonValue, PlainSerializer
 
 from arqonbus import App, BusError, Invalid, JobFailed
-from arqonbus.values import codec
 
 Mode = Enum("Mode", {"FAST": "fast"})
 Level = IntEnum("Level", "LOW HIGH")
@@ -131,7 +130,7 @@ def test_the_schema_agrees_with_the_encoder_and_the_worker(kind, arguments, mism
         assert not validator.is_valid({"x": mismatch})
         payload = json.dumps({"x": mismatch}).encode()
         with pytest.raises(Invalid):
-            take._signature.decode(payload, codec.loads(payload))
+            take._signature.read(payload)
 
 
 def test_the_schema_follows_the_parameters():
