@@ -17,8 +17,8 @@ RATE = re.compile(rf"([0-9]{{1,9}})/([0-9]{{0,9}})({'|'.join(UNITS_MS)})")
 CONCURRENCIES, RATES = ("concurrency", "key_concurrency"), ("rate", "key_rate")
 
 
-class QueueChange(TypedDict, total=False):
-    """Settings to change. `None` removes a limit. Limits apply to each worker group plus all replays."""
+class QueueLimits(TypedDict, total=False):
+    """The settings of any queue. `None` removes a limit. Limits apply to each worker group plus all replays."""
 
     concurrency: int | None
     """Jobs that run at a time. It is divided among the partitions, so it must be at least their number."""
@@ -32,12 +32,17 @@ class QueueChange(TypedDict, total=False):
     """The subjects of the submitters' tokens take turns."""
     large_payloads: bool
     """Payloads and results above 1 MiB are moved as artifacts."""
+    job_ids: int
+    """Raises the limit of 10,000,000 job ids that each partition accepts in a day, to 20,000,000 at most."""
+
+
+class QueueChange(QueueLimits, total=False):
+    """Settings to change: those of `QueueLimits`, and the safeguards of exclusive queues."""
+
     require_silence: bool
     """Exclusive queues: no job starts while a pulse is open."""
     require_idempotence: bool
     """Exclusive queues: refuses a job with neither a producer sequence nor a job id, whose retry could fire twice."""
-    job_ids: int
-    """Raises the limit of 10,000,000 job ids that each partition accepts in a day, to 20,000,000 at most."""
 
 
 @dataclass(frozen=True)

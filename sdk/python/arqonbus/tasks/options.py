@@ -12,7 +12,7 @@ from typing import Any, Literal, NamedTuple, cast
 from .._core import Topic
 from ..bus.sync import BusClient
 from ..capacity.claims import amounts_of
-from ..client.queues import QueueChange, declare_queue, normalized
+from ..client.queues import QueueChange, QueueLimits, declare_queue, normalized
 from ..client.schedules import CatchUp, Overlap
 from ..errors import AccessDenied, Invalid, NotFound
 from ..runtime.connection import logger
@@ -35,8 +35,8 @@ QUEUE_DEFAULTS: Mapping[str, object] = {
 """What a setting returns to when the code no longer declares it."""
 
 
-class TaskOptions(QueueChange, total=False):
-    """Options of `App.task`. Those of `QueueChange`, such as `rate` and `concurrency`, apply across all workers."""
+class TaskOptions(QueueLimits, total=False):
+    """Options of `App.task`. Those of `QueueLimits`, such as `rate` and `concurrency`, apply across all workers."""
 
     name: str
     """The operator type. Jobs go to `NAME.jobs`. Default: the function's name."""
@@ -140,7 +140,7 @@ def check(options: TaskOptions) -> None:
 
 
 def _queue_settings(options: TaskOptions) -> dict[str, Any]:
-    return normalized(_pick(options, *QueueChange.__annotations__))
+    return normalized(_pick(options, *QueueLimits.__annotations__))
 
 
 def _removable(settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,3 +1,9 @@
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -22,3 +28,49 @@ def app(bus):
     app.bus = bus
     yield app
     app.stop()
+
+
+class WorkerCommand:
+    """`python -m arqonbus worker`, with its output in a file."""
+
+    def __init__(self, arguments, directory, environment):
+        self._log = directory / f"worker-{next(_numbers)}.log"
+        command = [sys.executable, "-u", "-m", "arqonbus", "worker", *arguments]
+        with self._log.open("w") as log:
+            self.process = subprocess.Popen(
+                command, cwd=directory, env=environment, stdout=log, stderr=log, start_new_session=True
+            )
+
+    @property
+    def output(self):
+        return self._log.read_text()
+
+    def await_output(self, part, count=1):
+        deadline = time.monotonic() + 120
+        while True:
+            is_over = self.process.poll() is not None or time.monotonic() > deadline
+            if self.output.count(part) >= count:
+                return
+            assert not is_over, self.output
+            time.sleep(0.05)
+
+    def stop(self):
+        """Returns the exit code."""
+        self.process.terminate()
+        return self.process.wait(60)
+
+
+@pytest.fixture
+def worker_command(local_bus, tmp_path):
+    """Starts a worker in `tmp_path`. Keyword arguments are environment variables."""
+    started = []
+
+    def begin(*arguments, **variables):
+        started.append(WorkerCommand(arguments, tmp_path, local_bus.environment | variables))
+        return started[-1]
+
+    yield begin
+    for worker in started:
+        with suppress(ProcessLookupError):
+            os.killpg(worker.process.pid, signal.SIGKILL)
+        worker.process.wait()

@@ -1,0 +1,194 @@
+"""`App.setup` and `App.around`, in this process."""
+
+import asyncio
+import functools
+import logging
+import threading
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+import pytest
+
+from arqonbus import Invalid, JobFailed, Retry
+from arqonbus.tasks.around import wrapped
+
+TIMEOUT = 60
+variable = ContextVar("variable", default="unset")
+
+
+def test_set_ups_run_once_and_clean_up_in_reverse_order(app):
+    events, loops = [], []
+
+    @app.setup
+    def first():
+        events.append("first")
+        yield
+        events.append("first ends")
+
+    @app.setup
+    async def second():
+        async with asyncio.TaskGroup():
+            loops.append(asyncio.get_running_loop())
+            yield
+        events.append("second ends")
+        raise OSError
+
+    @app.setup
+    async def third():
+        events.append("third")
+
+    @app.task
+    async def shares_the_loop() -> bool:
+        return loops == [asyncio.get_running_loop()]
+
+    job = shares_the_loop.submit()
+    assert events == []
+    app.start()
+    assert job.result(TIMEOUT)
+    app.start()
+    assert events == ["first", "third"]
+    with pytest.raises(OSError):
+        app.stop()
+    assert events[2:] == ["second ends", "first ends"]
+
+
+def test_a_failed_set_up_takes_no_job(app):
+    job = app.task(lambda: 1, name="unready").submit()
+    app.setup(lambda: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        app.start()
+    assert job.status().state == "waiting"
+
+
+def test_a_cell_that_runs_again_replaces_its_set_up(app):
+    cell = "@app.setup\ndef load():\n    events.append('load')\n    yield\n    events.append('free')"
+    names = {"app": app, "events": []}
+    app.task(lambda: 1, name="notebook")
+    for _ in range(2):
+        exec(cell, names)  # noqa: S102
+        app.start()
+    assert names["events"] == ["load", "free", "load"]
+
+
+def test_a_program_that_exits_cleans_up(script):
+    program = script("""
+from arqonbus import App
+app = App()
+app.task(lambda: 1, name="exiting")
+@app.setup
+async def load():
+    yield
+    print("cleaned up")
+app.start()
+""")
+    assert program.communicate(timeout=TIMEOUT) == ("cleaned up\n", "")
+
+
+def plain_hook(seen):
+    def hook(job):
+        variable.set(job.payload["text"])
+        try:
+            yield
+        except ValueError as problem:
+            seen.append(problem.args)
+
+    return hook
+
+
+def async_hook(seen):
+    async def hook(job):
+        variable.set(await asyncio.sleep(0, job.payload["text"]))
+        try:
+            yield
+        except ValueError as problem:
+            seen.append(problem.args)
+
+    return hook
+
+
+def plain_task(text: str) -> str:
+    if text == "bad":
+        raise ValueError(text)
+    return variable.get()
+
+
+async def async_task(text: str) -> str:
+    return await asyncio.sleep(0, plain_task(text))
+
+
+@functools.wraps(async_task)
+def decorated_task(text):
+    return async_task(text)
+
+
+@pytest.mark.parametrize("function", [plain_task, async_task, decorated_task])
+@pytest.mark.parametrize("hook", [plain_hook, async_hook])
+def test_a_hook_sees_the_job_and_the_exception_and_cannot_swallow_it(app, hook, function):
+    seen, task = [], app.task(function)
+    app.around(hook(seen))
+    assert task.function is function and plain_task("direct") == "unset"
+    app.start()
+    assert task.submit("good").result(TIMEOUT) == "good"
+    with pytest.raises(JobFailed, match="ValueError: bad") as failure:
+        task.submit("bad").result(TIMEOUT)
+    assert seen == [("bad",)] and "contextlib" not in failure.value.traceback
+
+
+def test_hooks_nest_around_a_whole_batch_and_may_retry_it(app):
+    events = []
+    for name in "outer", "inner":
+
+        @app.around
+        def hook(job, name=name):
+            if job.attempt == 1:
+                raise Retry(0)
+            events.append(name)
+            yield
+            events.append(f"{name} ends")
+
+    @app.task(batch_size=8)
+    def sizes(text: list[str]) -> list[int]:
+        events.append("call")
+        return [len(one) for one in text]
+
+    jobs = sizes.map(["a", "bc"], progress=False)
+    app.start()
+    assert jobs.results() == [1, 2]
+    assert events == ["outer", "inner", "call", "inner ends", "outer ends"] * events.count("call")
+
+
+def test_a_plain_task_keeps_its_thread_inside_an_async_hook(app):
+    threads = []
+
+    @app.around
+    async def hook(job):
+        threads.append(threading.get_ident())
+        yield
+
+    task = app.task(lambda: threading.get_ident(), name="threaded")
+    app.start()
+    assert [task.submit().result(TIMEOUT)] != threads
+
+
+def test_without_hooks_the_function_is_called_directly():
+    assert wrapped(plain_task, [], None) is plain_task
+
+
+@pytest.mark.parametrize("hook", [lambda job: None, contextmanager(plain_hook([])), lambda: (yield)])
+def test_a_hook_must_be_a_generator_that_takes_the_job(app, hook):
+    with pytest.raises(Invalid, match="around"):
+        app.around(hook)
+
+
+def test_only_the_final_failure_is_an_error_and_logs_omit_its_message(app, caplog):
+    @app.task(retries=1, backoff=0.01)
+    def fail(text: str) -> None:
+        raise ValueError(text)
+
+    app.start()
+    with pytest.raises(JobFailed):
+        fail.submit("personal").result(TIMEOUT)
+    retried, final = (record for record in caplog.records if "raised" in record.message)
+    assert (retried.levelno, final.levelno) == (logging.WARNING, logging.ERROR)
+    assert final.exc_info[1].args == ("personal",)
+    assert "in fail" in caplog.text and "personal" not in caplog.text
