@@ -173,3 +173,16 @@ def fail(job):
 def test_an_invalid_limit_is_a_usage_error(worker_command, flag):
     worker = worker_command("tasks", flag)
     assert worker.process.wait(TIMEOUT) == 2 and flag.partition("=")[0] in worker.output.splitlines()[-1]
+
+
+def test_idle_exit_needs_only_a_shield_and_the_permissions_of_a_worker(write, worker_command, bus, jobs, local_bus):
+    write()
+    name = jobs.removesuffix(".jobs")
+    bus.configure_queue(jobs, large_payloads=True)
+    permissions = [f"--permission={one}" for one in (f"subscribe:{jobs}", f"publish:{name}.results", f"execute:{name}")]
+    token = local_bus.run(
+        "token", "--key", f"{local_bus.info['data']}/token.pem", "--tenant=local", "--subject=worker", *permissions
+    )
+    access = {"ARQONBUS_URL": local_bus.info["shield"], "ARQONBUS_TOKEN": token.strip()}
+    worker = worker_command("tasks", "--idle-exit", "1s", **access)
+    assert worker.process.wait(TIMEOUT) == 0, worker.output
