@@ -9,14 +9,14 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date
 from inspect import Parameter
-from types import UnionType
-from typing import Any, NoReturn, Union, cast, get_args, get_origin, get_type_hints
+from typing import Any, NoReturn, Union, cast, get_args, get_type_hints
 
 from .. import _core
 from ..errors import Invalid
 from ..runtime.locks import cached_property
 from ..values import arrays, codec, tables
 from ..values.event import new_event
+from ..values.hints import is_subclass, origin_of, unaliased, union_members
 from ..values.tags import TaggedPayload
 from ..values.typed import ObjectReader, Reader, object_type
 from .calls import Call
@@ -284,8 +284,8 @@ def _reject_constant(name: str) -> NoReturn:
 
 def _element(field: str, kind: Any) -> Any:
     """The type of one job's part of a batch."""
-    origin, is_result = get_origin(kind) or kind, field.endswith(" return")
-    if origin in (list, Sequence):
+    kind, is_result = unaliased(kind), field.endswith(" return")
+    if origin_of(kind) in (list, Sequence):
         return next(iter(get_args(kind)), Any)
     if is_result or kind is Any:
         return Any
@@ -294,7 +294,8 @@ def _element(field: str, kind: Any) -> Any:
 
 def _final(kind: Any) -> Any:
     """The type of a result, after any handover. An exception in a batch's results fails its job."""
-    members = get_args(kind) if get_origin(kind) in (Union, UnionType) else (kind,)
-    members = tuple(it for it in members if not (isinstance(it, type) and issubclass(it, BaseException)))
-    results = tuple(next(iter(get_args(it)), Any) if (get_origin(it) or it) is Call else it for it in members)
+    members = [it for it in union_members(kind) if not is_subclass(unaliased(it), BaseException)]
+    results = tuple(
+        next(iter(get_args(unaliased(it))), Any) if origin_of(unaliased(it)) is Call else it for it in members
+    )
     return Union[results or Any]  # noqa: UP007 - the members are known only at run time

@@ -211,7 +211,11 @@ def _simplified(form: Form, value: Any) -> Any:
         array = arrays.from_tensor(value)
         if array.dtype.names or hasattr(array, "mask"):
             raise TypeError("the array is structured or masked; pass a DataFrame or plain arrays")
-        return {"$array": str(array.dtype), "shape": array.shape, "data": arrays.to_list(array)}
+        if hasattr(array.dtype, "na_object"):
+            raise TypeError("the array is of a StringDType with missing values; pass a list or a Series")
+        # numpy cannot parse the name of `StringDType`, only its code.
+        dtype = "T" if array.dtype.kind == "T" else str(array.dtype)
+        return {"$array": dtype, "shape": array.shape, "data": arrays.to_list(array)}
     if callable(getattr(value, "tolist", None)):
         return arrays.to_list(value)
     # pydantic would use up an iterator, and write asterisks for a secret.

@@ -213,6 +213,10 @@ def _raw(field: str, value: object, kinds: str) -> bytes:
         view = memoryview(cast("Buffer", None if _is_scalar(value) else value))
     except (TypeError, ValueError):
         message = f"{field} is {type(value).__name__}, it must be {kinds}"
+        if arrays.is_array(value):
+            message = (
+                f"{field} is an array of {cast(Any, value).dtype}, which has no raw form; pass the result of `tolist()`"
+            )
         raise Invalid(message, "INVALID", field=field) from None
     # Strip field names, which appear between colons.
     if ADDRESSES.search(re.sub(":[^:]*:", "", view.format)):

@@ -28,7 +28,20 @@ def aliased(kind: Any) -> Any:
     """The target of a `NewType` or a `type` statement, or `None`."""
     origin = origin_of(kind)
     target = getattr(origin, "__supertype__", None) or getattr(origin, "__value__", None)
-    return target[get_args(kind)] if target and get_args(kind) else target
+    return _substituted(target, dict(zip(getattr(origin, "__type_params__", ()), get_args(kind))))
+
+
+def unaliased(kind: Any) -> Any:
+    while (target := aliased(kind)) is not None:
+        kind = target
+    return kind
+
+
+def union_members(kind: Any) -> list[Any]:
+    """Also those of nested and aliased unions. Any other type is its only member."""
+    if origin_of(union := unaliased(kind)) not in (Union, UnionType):
+        return [kind]
+    return [member for part in get_args(union) for member in union_members(part)]
 
 
 def alternatives(kinds: Iterable[Any]) -> Iterator[Any]:
@@ -56,7 +69,18 @@ def fields_of(kind: Any) -> dict[str, Any] | None:
     if not is_typed_dict(origin) and not dataclasses.is_dataclass(origin):
         return None
     bound = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind)))
-    return {name: _substituted(hint, bound) for name, hint in get_type_hints(origin, include_extras=True).items()}
+    declared = get_type_hints(origin, include_extras=True)
+    return {name: _substituted(_without_read_only(hint), bound) for name, hint in declared.items()}
+
+
+def _without_read_only(hint: Any) -> Any:
+    """`ReadOnly` means nothing at run time. Before Python 3.13, it comes from `typing_extensions`."""
+    origin, arguments = get_origin(hint), get_args(hint)
+    if getattr(origin, "_name", None) == "ReadOnly":
+        return _without_read_only(arguments[0])
+    if origin is Annotated:
+        return Annotated[(_without_read_only(arguments[0]), *arguments[1:])]
+    return origin[_without_read_only(arguments[0])] if origin in (Required, NotRequired) else hint
 
 
 def _substituted(hint: Any, bound: dict[Any, Any]) -> Any:
