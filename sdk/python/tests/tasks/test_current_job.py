@@ -90,7 +90,6 @@ def look(method: str) -> str:
         return repr(pool.submit(current_job).exception())
 
 if __name__ == "__main__" and sys.argv[1] == "command":
-    os.chdir(os.path.dirname(__file__))
     os.execv(sys.executable, [sys.executable, "-m", "arqonbus", "worker", __file__])
 elif __name__ == "__main__":
     app.start()
