@@ -152,6 +152,17 @@ impl Client {
     }
 }
 
+/// # Errors
+/// `Invalid`.
+pub fn replays_of(name: &str) -> PyResult<Replays> {
+    match name {
+        "no" => Ok(Replays::No),
+        "also" => Ok(Replays::Also),
+        "only" => Ok(Replays::Only),
+        _ => Err(error::invalid("replays", "must be \"no\", \"also\" or \"only\"")),
+    }
+}
+
 #[pymethods]
 impl Client {
     fn describe_topic(&self, topic: String) -> PyResult<Pending> {
@@ -309,12 +320,7 @@ impl Client {
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let hook = silence.and_then(Silence::take);
-        let replays = match replays {
-            "no" => Replays::No,
-            "also" => Replays::Also,
-            "only" => Replays::Only,
-            _ => return Err(error::invalid("replays", "must be \"no\", \"also\" or \"only\"")),
-        };
+        let replays = replays_of(replays)?;
         let mut options = WorkerOptions { operator_id, parallelism, replay_safe, ..Default::default() };
         options.group = group.or(default_group).unwrap_or(options.group);
         if let Some(seconds) = lease {

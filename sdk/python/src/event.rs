@@ -316,6 +316,11 @@ impl Event {
         self.event.headers.get(name).map(String::as_str)
     }
 
+    #[getter(_given_id)]
+    fn given_id(&self) -> Option<String> {
+        arqon_sdk::executor::given_job_id(&self.event)
+    }
+
     #[getter(_calls)]
     fn calls(&self) -> Option<&str> {
         self.event.headers.get(CALLS_HEADER).map(String::as_str)

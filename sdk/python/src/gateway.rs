@@ -7,11 +7,11 @@ use std::{
 
 use antidote::Mutex;
 use arqon_sdk::{Client, Error, HookGuard, PulseSignal, Replays, WorkerOptions};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use pyo3::prelude::*;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
-use crate::{pending::within, process::Process, silence::Hook, worker};
+use crate::{pending::within, process::Process, silence::Hook};
 
 /// Limits the wait for hooks that hang. It allows for one call that takes its full timeout.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -88,21 +88,30 @@ impl Gateway {
     }
 }
 
+/// A worker, or a queue of an executor, that may drive hardware.
+pub trait Rig: Send + Sync {
+    /// Set for an exclusive queue.
+    fn gateway(&self) -> Option<&Arc<Gateway>>;
+
+    /// Returns its jobs, which interrupts their pulses, and waits for the silence hooks.
+    fn close_now(&self) -> BoxFuture<'_, ()>;
+}
+
 /// The gateways of one process.
 #[derive(Default)]
 pub struct Gateways {
-    workers: Mutex<Vec<Weak<worker::Shared>>>,
+    workers: Mutex<Vec<Weak<dyn Rig>>>,
     is_exiting: watch::Sender<bool>,
 }
 
 impl Gateways {
-    pub fn add(&self, worker: &Arc<worker::Shared>) {
+    pub fn add(&self, worker: &Arc<dyn Rig>) {
         let mut workers = self.workers.lock();
         workers.retain(|worker| worker.strong_count() > 0);
         workers.push(Arc::downgrade(worker));
     }
 
-    fn workers(&self) -> Vec<Arc<worker::Shared>> {
+    fn workers(&self) -> Vec<Arc<dyn Rig>> {
         self.workers.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -119,10 +128,10 @@ impl Gateways {
     pub async fn silence(&self) {
         self.is_exiting.send_replace(true);
         join_all(self.workers().into_iter().map(|worker| async move {
-            match &worker.gateway {
+            match worker.gateway() {
                 // Closing an idle worker would end the application's loop as if its work were done.
                 Some(gateway) if gateway.pulses.is_closed() => gateway.close().await,
-                _ => _ = worker.close(Duration::ZERO).await,
+                _ => worker.close_now().await,
             }
         }))
         .await;

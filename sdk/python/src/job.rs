@@ -12,15 +12,14 @@ use antidote::{Mutex, MutexGuard};
 use arqon_sdk::Error;
 use futures_util::future::{BoxFuture, FutureExt};
 use pyo3::prelude::*;
-use tokio::sync::watch;
 
 use crate::{
     error,
     event::{Event, NewEvent},
-    gateway::silence_on_signals,
+    gateway::Rig,
     pending::{Pending, seconds_of},
     process::ProcessLocal,
-    pulse::{Fired, Pulse, PythonCost, cost_of},
+    pulse::{Pulse, PythonCost, cost_of},
     receipt::Receipt,
     silence::Silence,
     worker,
@@ -41,9 +40,9 @@ pub struct Job {
 pub struct Held {
     job: Mutex<Option<Arc<arqon_sdk::Job>>>,
     /// Dropped with the job; a worker that closes waits for that.
-    running: Mutex<Option<watch::Receiver<()>>>,
+    running: Mutex<Option<worker::Running>>,
     /// Its worker if the queue is exclusive, which an exit closes to interrupt a pulse.
-    worker: Mutex<Option<Arc<worker::Shared>>>,
+    worker: Mutex<Option<Arc<dyn Rig>>>,
     keeps_slot: bool,
     is_settled: AtomicBool,
     was_lost: AtomicBool,
@@ -92,8 +91,8 @@ impl Job {
         job: arqon_sdk::Job,
         results_topic: Arc<str>,
         keeps_slot: bool,
-        running: watch::Receiver<()>,
-        worker: Option<Arc<worker::Shared>>,
+        running: worker::Running,
+        worker: Option<Arc<dyn Rig>>,
     ) -> PyResult<Self> {
         let replay = job.replay().cloned();
         Ok(Self {
@@ -189,15 +188,10 @@ impl Job {
     fn fire(&self, worst_case: PythonCost, repeatable: bool, silence: Option<&Silence>) -> PyResult<Pending> {
         let held = self.held.get()?;
         let worst_case = cost_of(worst_case)?;
-        let hook = silence.and_then(Silence::take);
         let job = held.job().clone();
         let worker = held.worker.lock().clone();
-        // For every pulse, because the application may have reset a signal to its default action.
-        silence_on_signals()?;
         let request = async move { job.ok_or(Error::LeaseLost)?.fire(worst_case, repeatable).await };
-        Ok(Pending::new(
-            async move { Ok(Pulse::fire(request, worker, hook).await.map_or_else(Fired::from, Fired::Pulse)) },
-        ))
+        Pulse::request(request, worker, silence)
     }
 
     fn ack(&self) -> PyResult<Pending> {

@@ -17,6 +17,7 @@ mod client;
 mod consumer;
 mod error;
 mod event;
+mod executor;
 mod exit;
 mod finalization;
 mod gateway;
@@ -68,6 +69,7 @@ mod _core {
         consumer::Consumer,
         error::forked,
         event::{Event, NewEvent},
+        executor::{Attempt, Call, Executor, Lane, Queue},
         exit::{fail_exit, flush_before_exit},
         finalization::prepare_finalization,
         gateway::{silence_before_exit, silence_on_signals},

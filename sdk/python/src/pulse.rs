@@ -14,11 +14,10 @@ use pyo3::prelude::*;
 use tokio::sync::watch;
 
 use crate::{
-    gateway::Gateway,
+    gateway::{Gateway, Rig, silence_on_signals},
     pending::{Pending, seconds_of, within},
     process::{Process, ProcessLocal},
-    silence::Hook,
-    worker,
+    silence::{Hook, Silence},
 };
 
 /// Runs, joules and seconds.
@@ -32,7 +31,7 @@ pub fn cost_of((runs, joules, seconds): PythonCost) -> PyResult<Cost> {
 
 /// The outcome of a request to fire.
 #[derive(IntoPyObject)]
-pub enum Fired {
+enum Fired {
     Pulse(Pulse),
     /// The message, the error code, and the seconds after which the job may try again.
     Refused((String, &'static str, Option<f64>)),
@@ -69,13 +68,26 @@ struct Handle {
 }
 
 impl Pulse {
+    /// The operation that fires a job. It resolves to the pulse, or to the refusal.
+    pub fn request(
+        request: impl Future<Output = Result<arqon_sdk::Pulse, Refusal>> + Send + 'static,
+        worker: Option<Arc<dyn Rig>>,
+        silence: Option<&Silence>,
+    ) -> PyResult<Pending> {
+        let hook = silence.and_then(Silence::take);
+        // For every pulse, because the application may have reset a signal to its default action.
+        silence_on_signals()?;
+        let fired = Self::fire(request, worker, hook);
+        Ok(Pending::new(async move { Ok(fired.await.map_or_else(Fired::from, Fired::Pulse)) }))
+    }
+
     /// Awaits `request`, and starts the task. `worker` is `None` if the job is released or its queue is not exclusive.
-    pub async fn fire(
+    async fn fire(
         request: impl Future<Output = Result<arqon_sdk::Pulse, Refusal>>,
-        worker: Option<Arc<worker::Shared>>,
+        worker: Option<Arc<dyn Rig>>,
         hook: Option<Hook>,
     ) -> Result<Self, Refusal> {
-        let gateway = worker.as_ref().and_then(|worker| worker.gateway.clone());
+        let gateway = worker.as_ref().and_then(|worker| worker.gateway().cloned());
         // Counted before the check, so that an exit either refuses the pulse or interrupts it.
         let counted = gateway.as_ref().map(|gateway| gateway.pulses.subscribe());
         if Process::current().gateways.is_exiting() {

@@ -125,7 +125,7 @@ impl Shared {
     }
 
     async fn close_workers(&self, grace: Duration) -> usize {
-        join_all(self.workers.iter().map(|worker| worker.close(grace))).await.into_iter().sum()
+        join_all(self.workers.iter().map(|worker| worker.close(grace, false))).await.into_iter().sum()
     }
 }
 

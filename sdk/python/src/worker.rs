@@ -1,15 +1,23 @@
 //! The worker, shared by any number of threads or tasks.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use arqon_proto::wire::TopicDescription;
-use futures_util::{FutureExt, future::join_all};
+use arqon_sdk::executor::Presence;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
 use pyo3::prelude::*;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
     error,
-    gateway::Gateway,
+    gateway::{Gateway, Rig},
     job::Job,
     pending::{Pending, seconds_of, within},
     preemptible::PreemptibleLock,
@@ -44,7 +52,31 @@ pub struct Shared {
     turns: Option<arqon_sdk::Turns>,
     pub prefetch: Prefetch,
     /// Set for an exclusive queue.
-    pub gateway: Option<Arc<Gateway>>,
+    gateway: Option<Arc<Gateway>>,
+    /// The operator whose heartbeats count its jobs.
+    pub presence: OnceLock<Arc<Presence>>,
+}
+
+/// Counts a job as running until it is dropped.
+pub struct Running {
+    _awaited: watch::Receiver<()>,
+    presence: Option<Arc<Presence>>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.presence.iter().for_each(|presence| presence.add_running(-1));
+    }
+}
+
+impl Rig for Shared {
+    fn gateway(&self) -> Option<&Arc<Gateway>> {
+        self.gateway.as_ref()
+    }
+
+    fn close_now(&self) -> BoxFuture<'_, ()> {
+        self.close(Duration::ZERO, false).map(drop).boxed()
+    }
 }
 
 struct Taking {
@@ -56,8 +88,9 @@ struct Taking {
 impl Shared {
     /// Stops leasing, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued.
     ///
-    /// That interrupts their pulses, so it also waits for the silence hooks.
-    pub async fn close(&self, grace: Duration) -> usize {
+    /// That interrupts their pulses, so it also waits for the silence hooks. Unless the stop `is_orderly`, each requeued
+    /// job uses an attempt, because it may be the cause.
+    pub async fn close(&self, grace: Duration, is_orderly: bool) -> usize {
         let mut deadline = Instant::now() + grace;
         self.taking.close();
         let mut taking = self.taking.enter().await;
@@ -71,18 +104,16 @@ impl Shared {
         self.is_overdue.send_replace(true);
         let mut holds = self.requeue_holds.subscribe();
         within(SUBPROCESSES_TIMEOUT, async move { holds.wait_for(|count| *count == 0).await.is_ok() }).await;
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let requeued_count = taking.worker.close_within(remaining.min(LAST_REQUESTS_TIMEOUT)).await;
+        let remaining = deadline.saturating_duration_since(Instant::now()).min(LAST_REQUESTS_TIMEOUT);
+        let requeued_count = match is_orderly {
+            true => taking.worker.close_within(remaining).await,
+            false => taking.worker.abort_within(remaining).await,
+        };
         drop(taking);
         if let Some(gateway) = &self.gateway {
             gateway.close().await;
         }
         requeued_count
-    }
-
-    /// The number of jobs that Python holds.
-    pub fn running_count(&self) -> usize {
-        self.running.receiver_count()
     }
 
     pub fn is_closed(&self) -> bool {
@@ -100,8 +131,9 @@ impl Shared {
     }
 
     fn hold(self: &Arc<Self>, py: Python<'_>, job: arqon_sdk::Job) -> PyResult<Job> {
-        let running = self.running.subscribe();
-        let worker = self.gateway.is_some().then(|| self.clone());
+        let presence = self.presence.get().cloned().inspect(|presence| presence.add_running(1));
+        let running = Running { _awaited: self.running.subscribe(), presence };
+        let worker = self.gateway.is_some().then(|| self.clone() as Arc<dyn Rig>);
         Job::new(py, job, self.results_topic.clone(), self.keeps_slots, running, worker)
     }
 
@@ -153,9 +185,10 @@ impl Worker {
             turns,
             prefetch,
             gateway,
+            presence: OnceLock::new(),
         });
         if shared.gateway.is_some() {
-            Process::current().gateways.add(&shared);
+            Process::current().gateways.add(&(shared.clone() as Arc<dyn Rig>));
         }
         Self(ProcessLocal::new(shared))
     }
@@ -278,9 +311,10 @@ impl Worker {
         Ok(())
     }
 
-    fn close(&self, grace: f64) -> PyResult<Pending> {
+    #[pyo3(signature = (grace, is_orderly = false))]
+    fn close(&self, grace: f64, is_orderly: bool) -> PyResult<Pending> {
         let shared = self.0.get()?.clone();
         let grace = seconds_of("grace", grace)?;
-        Ok(Pending::uncancellable(async move { Ok(shared.close(grace).await) }))
+        Ok(Pending::uncancellable(async move { Ok(shared.close(grace, is_orderly).await) }))
     }
 }

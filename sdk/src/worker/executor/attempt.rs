@@ -187,7 +187,7 @@ impl Attempt {
         if self.has_ended() {
             return;
         }
-        tracing::warn!(job = ?self.0.job, "handler timed out; failing its job");
+        tracing::error!(job = ?self.0.job, "handler timed out; failing its job");
         if is_batched && self.0.result.lock().await.sent.is_none() {
             self.0.is_revoked.store(true, SeqCst);
             let reason = format!("{} for its batch", self.timeout_message());
@@ -284,6 +284,8 @@ impl Attempt {
                 Err(error) => error,
             };
             if is_rejection(&error) && rejection.is_none() {
+                // The error's text may quote the payload.
+                tracing::error!(job = ?self.0.job, code = error.code_name(), "the result was rejected; failing its job");
                 let message = format!("the result was rejected: {error}");
                 result = Some(self.failure(&message));
                 rejection = Some(message);

@@ -27,7 +27,7 @@ const INSTANCE_DIGITS: usize = 12;
 /// Keeps an operator registered until it leaves or is dropped.
 pub struct Presence {
     registered: Registered,
-    pub(super) operator_id: String,
+    operator_id: String,
     pub(super) limits: wire::ResourceLimits,
     state: Arc<State>,
     has_left: AtomicBool,
@@ -79,6 +79,12 @@ impl Presence {
     #[must_use]
     pub fn instance(&self) -> &str {
         self.registered.instance()
+    }
+
+    /// The id that it shares with its replicas.
+    #[must_use]
+    pub fn operator_id(&self) -> &str {
+        &self.operator_id
     }
 
     /// Whether the last registration or heartbeat was written.

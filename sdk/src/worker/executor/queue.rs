@@ -90,7 +90,7 @@ impl Queue {
         let client = executor.client.clone();
         if let Some(presence) = &presence {
             settings.worker.worker = presence.instance().to_owned();
-            settings.worker.operator_id = Some(presence.operator_id.clone());
+            settings.worker.operator_id = Some(presence.operator_id().to_owned());
         }
         let hook = match settings.silence.take() {
             Some(hook) => Some(
