@@ -30,11 +30,9 @@ mod subprocess;
 pub use admin::{Admin, AdminKeys};
 pub use config::{Access, Secret, TOKEN_VARIABLES, admin_address, parse_toml};
 pub use error::{ConfigError, Error};
-#[doc(hidden)]
-pub use framework::tasks;
 pub use framework::{
     AttemptError, Backoff, BatchJob, BatchOperator, BatchResults, Batching, DRAIN_MAX, HEARTBEAT_SCHEMA, JobEnd,
-    JobError, JobReporter, Metrics, Operator, PARALLELISM_MAX, Presence, REGISTRATION_SCHEMA, Rig, RigJob, RunOptions,
+    JobError, JobReporter, Metrics, Operator, PARALLELISM_MAX, REGISTRATION_SCHEMA, Rig, RigJob, RunOptions,
     check_registration, failed_result, is_repeatable, job_id, result_id, run, run_batches, run_rig,
 };
 pub use grpc::{GrpcMethod, GrpcPayload, GrpcShim, GrpcShimConfig, run_grpc};

@@ -12,7 +12,7 @@ use std::{
 };
 
 use arqon_operators::{
-    AttemptError, BatchJob, BatchOperator, BatchResults, Batching, Error, HttpShim, HttpShimConfig, JobError,
+    AttemptError, BatchJob, BatchOperator, BatchResults, Batching, Error, HttpShim, HttpShimConfig, JobEnd, JobError,
     JobReporter, Operator, RunOptions, result_id, run, run_batches, run_http,
 };
 use arqon_proto::{Claims, EventType, TokenAlgorithm, TokenKeyPair, TokenSigner, wire};
@@ -22,7 +22,7 @@ use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::{Notify, oneshot},
+    sync::{Notify, mpsc, oneshot, watch},
     time::timeout,
 };
 use wire::control_client::ControlClient;
@@ -177,8 +177,15 @@ impl Operator for Echo {
             "1" => Err(JobError::failed("one is refused")),
             "2" if attempt == 1 => Err(JobError::retry(Duration::from_millis(50), "not yet")),
             "3" => panic!("three"),
+            "4" => std::future::pending().await,
+            "5" => Ok(NewEvent::new(vec![b'x'; 2 << 20])),
+            "6" => Ok(NewEvent::new("echo 6").schema("own.result.v2")),
             text => Ok(NewEvent::new(format!("echo {text}"))),
         }
+    }
+
+    fn job_timeout(&self) -> Option<Duration> {
+        Some(Duration::from_millis(100))
     }
 }
 
@@ -200,7 +207,8 @@ async fn a_native_operator_stores_one_result_per_job() {
     let token = bus.token("", &["subscribe:echo.jobs", "publish:echo.results", "execute:generic"]);
     let client = bus.client(token).await;
     let (stop, stopped) = oneshot::channel::<()>();
-    let options = RunOptions::new("echo.jobs", "echo");
+    let options = RunOptions { result_schema: "echo.result.v1".into(), ..RunOptions::new("echo.jobs", "echo") };
+    let metrics = options.metrics.clone();
     let running = tokio::spawn(async move {
         run(&client, registration("echo-1"), options, Echo, async { stopped.await.unwrap_or_default() }).await
     });
@@ -208,6 +216,9 @@ async fn a_native_operator_stores_one_result_per_job() {
     let results = bus.results("echo.results", 20).await;
     stop.send(()).unwrap();
     timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
+    assert_eq!([JobEnd::Done, JobEnd::Failed, JobEnd::Retried].map(|end| metrics.jobs(end)), [16, 4, 1]);
+    assert!(metrics.text().contains("arqon_operator_jobs_total{end=\"done\"} 16"), "{}", metrics.text());
+    assert_eq!((metrics.running(), metrics.not_ready()), (0, Some("not registered")));
 
     let by_key: BTreeMap<String, &Event> =
         results.iter().map(|result| (String::from_utf8(result.key.to_vec()).unwrap(), result)).collect();
@@ -220,6 +231,7 @@ async fn a_native_operator_stores_one_result_per_job() {
             ("echo.jobs", result.partition, "echo")
         );
         assert_eq!(result.r#type, EventType::JobResult);
+        assert_eq!(&*result.schema, if key == "6" { "own.result.v2" } else { "echo.result.v1" });
         let job = Event {
             tenant_id: "acme".into(),
             topic: "echo.jobs".into(),
@@ -235,9 +247,61 @@ async fn a_native_operator_stores_one_result_per_job() {
                 assert_eq!(bus.log_of(cause).await, "attempt 1;attempt 2;");
             }
             "3" => assert!(payload(result).contains("the operator panicked: three"), "{}", payload(result)),
+            "4" => assert!(payload(result).contains("did not end within 0.1 s"), "{}", payload(result)),
+            "5" => assert!(payload(result).contains("the result was rejected"), "{}", payload(result)),
             other => assert_eq!(payload(result), format!("echo {other}")),
         }
     }
+    bus.node.shutdown().await;
+}
+
+/// Lets the test finish each job, and decide when it is ready.
+struct Remote {
+    started: mpsc::UnboundedSender<oneshot::Sender<()>>,
+    is_ready: watch::Receiver<bool>,
+}
+
+impl Operator for Remote {
+    async fn run(&self, _: &Event, _: u32) -> Result<NewEvent, JobError> {
+        let (finish, finished) = oneshot::channel();
+        self.started.send(finish).unwrap();
+        finished.await.unwrap();
+        Ok(NewEvent::new("done"))
+    }
+
+    async fn ready(&self) {
+        self.is_ready.clone().wait_for(|is_ready| *is_ready).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_holds_jobs_only_for_its_free_slots_and_while_it_is_ready() {
+    let bus = Bus::start().await;
+    bus.create("echo.jobs").await;
+    bus.publish("echo.jobs", 6, |index| index.to_string()).await;
+    let client = bus.client(bus.token("admin", &[])).await;
+    let (started, mut starts) = mpsc::unbounded_channel();
+    let ready = watch::Sender::new(true);
+    let options = RunOptions { parallelism: 2, ..RunOptions::new("echo.jobs", "echo") };
+    let metrics = options.metrics.clone();
+    let operator = Remote { started, is_ready: ready.subscribe() };
+    let script = async {
+        let running = [starts.recv().await.unwrap(), starts.recv().await.unwrap()];
+        assert_eq!((metrics.running(), metrics.not_ready()), (2, None));
+        ready.send_replace(false);
+        running.into_iter().for_each(|finish| finish.send(()).unwrap());
+        let others_done = async { drop(bus.results("echo.results", 6).await) };
+        let other_options = RunOptions::new("echo.jobs", "echo");
+        run(&client, registration("other"), other_options, Postponing(None), others_done).await.unwrap();
+        assert!(starts.is_empty());
+        assert_eq!(metrics.not_ready(), Some("not taking jobs"));
+
+        ready.send_replace(true);
+        bus.publish("echo.jobs", 1, |index| index.to_string()).await;
+        starts.recv().await.unwrap().send(()).unwrap();
+    };
+    timeout(TIMEOUT, run(&client, registration("echo-1"), options, operator, script)).await.unwrap().unwrap();
+    assert_eq!(metrics.jobs(JobEnd::Done), 3, "the last job ends during the drain");
     bus.node.shutdown().await;
 }
 
@@ -480,13 +544,16 @@ struct StartLog(Arc<Mutex<Seen>>);
 
 #[derive(Default)]
 struct Seen {
+    /// Without those that an orderly stop has ended.
     starts: BTreeMap<JobPosition, u32>,
+    order: Vec<JobPosition>,
     wrong: Vec<String>,
 }
 
 impl StartLog {
     fn record_start(&self, job: JobPosition, attempt: u32) {
-        let Seen { starts, wrong } = &mut *self.0.lock().unwrap();
+        let Seen { starts, order, wrong } = &mut *self.0.lock().unwrap();
+        order.push(job);
         let count = starts.entry(job).or_default();
         *count += 1;
         if *count != attempt {
@@ -494,8 +561,13 @@ impl StartLog {
         }
     }
 
-    fn total(&self) -> u32 {
-        self.0.lock().unwrap().starts.values().sum()
+    fn record_stop(&self) {
+        let Seen { starts, order, .. } = &mut *self.0.lock().unwrap();
+        *starts.get_mut(order.last().unwrap()).unwrap() -= 1;
+    }
+
+    fn total(&self) -> usize {
+        self.0.lock().unwrap().order.len()
     }
 }
 
@@ -530,10 +602,10 @@ async fn holding_worker(starts: StartLog, open: tokio::sync::watch::Receiver<boo
     address
 }
 
-/// A deployment restarts its operators repeatedly, and kills some of them. Only a job that was started uses an attempt,
-/// and only one that was started five times is dead-lettered.
+/// A deployment restarts its operators repeatedly, and kills some of them. Only a job that is running at a kill uses
+/// an attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_uses_no_attempts_of_unstarted_jobs() {
+async fn only_the_jobs_that_run_at_a_kill_use_an_attempt() {
     let bus = Bus::start().await;
     for (kind, is_shim) in [("native", false), ("genesis", true)] {
         let topic = format!("{kind}.jobs");
@@ -575,6 +647,7 @@ async fn a_restart_uses_no_attempts_of_unstarted_jobs() {
             if round % 2 == 0 {
                 stop.send(()).unwrap();
                 timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
+                starts.record_stop();
             }
             // In the other rounds the operator is killed, and returns no jobs.
             runtime.shutdown_background();
@@ -586,12 +659,10 @@ async fn a_restart_uses_no_attempts_of_unstarted_jobs() {
         stop.send(()).unwrap();
         timeout(TIMEOUT, running).await.expect("it stops in time").unwrap().unwrap();
         runtime.shutdown_background();
-        let Seen { starts, wrong } = &*starts.0.lock().unwrap();
+        let wrong = &starts.0.lock().unwrap().wrong;
         assert!(wrong.is_empty(), "{kind}: {wrong:?}");
         for result in &results {
-            let cause = result.cause.as_ref().unwrap();
-            let count = starts[&(cause.partition, cause.offset)];
-            assert!(!payload(result).contains("DEAD_LETTERED") || count >= 5, "{kind}: {count} {}", payload(result));
+            assert!(!payload(result).contains("DEAD_LETTERED"), "{kind}: {}", payload(result));
         }
     }
     bus.node.shutdown().await;

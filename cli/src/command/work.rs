@@ -1,6 +1,6 @@
 //! `arqon work`: runs a command for each job of a queue.
 
-mod batch;
+mod attempts;
 mod execution;
 mod idle;
 mod job;
@@ -9,33 +9,26 @@ mod operator;
 mod refusal;
 mod result_artifacts;
 mod rig;
+mod run_loop;
 mod stderr;
 mod watchdog;
 
-use std::sync::Arc;
+use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
-use arqon_operators::tasks::{Stop, Task, TaskSource, run_tasks};
-use arqon_operators::{Backoff, ExitSignals, Presence, reaper};
-use arqon_proto::wire::ErrorCode;
-use arqon_proto::{check_label, check_schema, limits};
+use arqon_operators::{ExitSignals, reaper};
+use arqon_proto::{check_label, check_schema, limits, wire};
 use arqon_replay::lifecycle::VersionName;
-use arqon_sdk::{Client, HookGuard, Worker, WorkerOptions};
-use futures_util::stream;
-use tokio::sync::watch;
-use tokio::task::JoinError;
-use tokio::time::timeout;
+use arqon_sdk::executor::{Backoff, Executor, Queue, QueueSettings, Stage};
+use arqon_sdk::{CALIBRATION_HEADER, COMMIT_HEADER, Client, INSTRUMENT_HEADER, WorkerOptions};
 
+use crate::Failure;
 use crate::connect::ConnectControl;
 use crate::time::parse_duration;
-use crate::{Failure, output};
-use idle::IdleTimer;
-use job::{JobSettings, OUTPUT_SIZE_MAX, Outcome};
 pub(super) use refusal::record_refusal_if_in_job;
 pub(super) use result_artifacts::attach_to_result_if_in_job;
-
-/// How long shutdown waits for jobs to be requeued. They are redelivered in any case.
-const REQUEUE_TIMEOUT: Duration = Duration::from_millis(1_500);
+use run_loop::RunLoop;
 
 /// The SDK's limit on the jobs that one worker holds.
 const HELD_COUNT_MAX: usize = 10_000;
@@ -65,7 +58,8 @@ const LINGER_DEFAULT: Duration = Duration::from_millis(100);
     require. The result references the artifacts uploaded with `put`, and those whose names the command\n\
     writes to the file named by ARQON_RESULT_ARTIFACTS.\n\n\
     On a shutdown signal, running commands have the --drain time to finish. After that they are\n\
-    terminated and their jobs are requeued immediately. A second signal kills them. When a command is\n\
+    terminated and their jobs are requeued immediately. That uses no attempt, unless the queue is\n\
+    exclusive or allows only one. A second signal kills them. When a command is\n\
     terminated, including by --timeout or `job cancel`, it and all its child processes receive SIGTERM,\n\
     then SIGKILL 5 s later, or 0.25 s later if the worker has died. A process started with setsid is exempt.\n\n\
     On an exclusive queue, the worker registers as an operator, which requires execute:TYPE. Each command\n\
@@ -185,10 +179,41 @@ impl WorkArgs {
         self.retry_on.is_empty() || self.retry_on.iter().any(|retried| i32::from(*retried) == code)
     }
 
-    /// `None` for the SDK's default backoff.
-    fn retry_delay_after(&self, attempt: u32) -> Option<Duration> {
-        let first = self.retry_delay.unwrap_or(Duration::from_secs(1));
-        self.retry_delay_max.map(|max| Backoff::new(first, max).delay(attempt)).or(self.retry_delay)
+    fn queue_settings(&self) -> QueueSettings {
+        // Do not lease more jobs than the limit can use.
+        let limit = self.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX)).max(1);
+        let batch_size = self.batch_size().min(limit);
+        let worker = WorkerOptions {
+            group: self.group.clone(),
+            parallelism: usize::from(self.parallelism).min(limit.div_ceil(batch_size)),
+            lease: self.lease,
+            // `operator::replay_refusal` decides, and its error names the flag.
+            replay_safe: true,
+            ..WorkerOptions::default()
+        };
+        let mut settings = QueueSettings::new(&self.topic, worker);
+        settings.replays = operator::replays(self);
+        settings.labels = self.labels.iter().chain(&self.hardware_profile).cloned().collect();
+        settings.batch_size = batch_size;
+        settings.linger = self.linger();
+        settings.drain = self.drain.unwrap_or(self.timeout);
+        settings.silence = rig::silence_hook(self);
+        settings.handler.timeout = Some(self.timeout);
+        settings.handler.result_schema.clone_from(&self.result_schema);
+        let first_delay = self.retry_delay.unwrap_or(Duration::from_secs(1));
+        settings.handler.backoff = self.retry_delay_max.map(|max| Backoff::new(first_delay, max));
+        let provenance = [
+            (CALIBRATION_HEADER, &self.calibration),
+            (INSTRUMENT_HEADER, &self.instrument),
+            (COMMIT_HEADER, &self.commit),
+        ];
+        settings.provenance = provenance.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
+        settings
+    }
+
+    /// `None` if the queue's backoff applies.
+    fn fixed_retry_delay(&self) -> Option<Duration> {
+        self.retry_delay.filter(|_| self.retry_delay_max.is_none())
     }
 
     fn check(&self) -> Result<(), Failure> {
@@ -201,6 +226,24 @@ impl WorkArgs {
         }
         if self.retry_delay_max.is_some_and(|max| Some(max) < self.retry_delay) {
             return Err(Failure::usage("--retry-delay-max is less than --retry-delay"));
+        }
+        Ok(())
+    }
+
+    fn check_queue(&self, queue: &wire::TopicDescription) -> Result<(), Failure> {
+        let topic = &self.topic;
+        for (flag, value) in [("--operator-type", &self.operator_type), ("--silence", &self.silence)] {
+            if value.is_some() && !queue.exclusive {
+                return Err(Failure::usage(format!("{flag}: {topic} is not an exclusive queue")));
+            }
+        }
+        if self.batch.is_some() && queue.exclusive {
+            return Err(Failure::usage(format!(
+                "--batch: {topic} is an exclusive queue, which runs one job at a time"
+            )));
+        }
+        if !self.retry_on.is_empty() && queue.results_topic.is_empty() {
+            return Err(Failure::usage(format!("--retry-on: {topic} has no results topic for failed jobs")));
         }
         Ok(())
     }
@@ -236,197 +279,45 @@ fn parse_provenance(text: &str) -> Result<String, String> {
 pub async fn work(args: WorkArgs) -> Result<(), Failure> {
     args.check()?;
     let mut signals = ExitSignals::listen().map_err(Failure::failed)?;
-    let parallelism = args.parallelism.into();
-    let drain = args.drain.unwrap_or(args.timeout);
-    let mut run = tokio::select! {
-        run = Run::open(args) => run?,
+    let (client, executor, queue) = tokio::select! {
+        opened = open(&args) => opened?,
         () = signals.wait() => return Ok(()),
     };
-    let signals = stream::unfold(signals, |mut signals| async {
-        signals.wait().await;
-        Some((Stop::Kill, signals))
-    });
-    let result = run_tasks(&mut run, parallelism, drain, signals).await;
-    run.client.wait_for_pulses().await;
-    if let Some((_, presence)) = run.operator
-        && !matches!(timeout(REQUEUE_TIMEOUT, presence.leave()).await, Ok(Ok(())))
-    {
-        tracing::warn!("cannot deregister; an emergency stop will list this worker as unconfirmed");
-    }
-    result
-}
-
-async fn worker(
-    client: &Client,
-    args: &WorkArgs,
-    operator: Option<&(String, Presence)>,
-) -> Result<(Worker, Option<HookGuard>), arqon_sdk::Error> {
-    // Do not lease more jobs than the limit can use.
-    let limit = args.limit.unwrap_or(u64::MAX).max(1);
-    let mut options = WorkerOptions {
-        group: args.group.clone(),
-        parallelism: (usize::from(args.parallelism) * args.batch_size())
-            .min(usize::try_from(limit).unwrap_or(usize::MAX)),
-        lease: args.lease,
-        // `operator::replay_refusal` decides, and its error names the flag.
-        replay_safe: true,
-        ..WorkerOptions::default()
+    let work = async {
+        let worked = RunLoop::new(args, client, queue).run().await;
+        worked.and(executor.finish().await.map_err(Failure::from))
     };
-    if let Some((operator_id, presence)) = operator {
-        (options.operator_id, options.worker) = (Some(operator_id.clone()), presence.instance().to_owned());
+    tokio::select! {
+        worked = work => worked,
+        never = stop_on_signals(&mut signals, &executor) => match never {},
     }
-    let hook = match rig::silence_hook(args) {
-        Some(hook) => Some(client.set_silence_hook(&args.topic, &options, operator::replays(args), hook).await?),
-        None => None,
+}
+
+async fn open(args: &WorkArgs) -> Result<(Client, Executor, Queue), Failure> {
+    let client = args.connect.client().await?;
+    let topic = client.describe_topic(&args.topic).await?;
+    args.check_queue(&topic)?;
+    reaper::start();
+    if topic.exclusive {
+        watchdog::check_tools().await?;
+    }
+    let executor = Executor::new(&client);
+    let settings = args.queue_settings();
+    let queue = match operator::registration(args, topic.exclusive)? {
+        Some(registration) => executor.serve_as(registration, settings).await?,
+        None => {
+            settings.check(&client).await?;
+            executor.serve(settings, None).await?
+        }
     };
-    let mut worker = client.replay_worker(&args.topic, options, operator::replays(args)).await?;
-    worker.set_labels(args.labels.iter().chain(&args.hardware_profile).cloned().collect())?;
-    worker.isolate_without_timeout();
-    Ok((worker, hook))
+    Ok((client, executor, queue))
 }
 
-fn is_unregistered(error: &arqon_sdk::Error, operator_id: &str) -> bool {
-    matches!(error, arqon_sdk::Error::Server { code: ErrorCode::TargetNotFound, field, .. } if field == operator_id)
-}
-
-struct Run {
-    settings: Arc<JobSettings>,
-    client: Client,
-    partition_count: u32,
-    /// `None` once leasing has stopped.
-    worker: Option<Worker>,
-    /// The id and presence of a registered operator.
-    operator: Option<(String, Presence)>,
-    _hook: Option<HookGuard>,
-    /// The number of jobs in running tasks.
-    running: u64,
-    /// The number of jobs that were acknowledged or dead-lettered.
-    ended: u64,
-    idle: IdleTimer,
-}
-
-impl Run {
-    async fn open(args: WorkArgs) -> Result<Self, Failure> {
-        let client = args.connect.client().await?;
-        let topic = client.describe_topic(&args.topic).await?;
-        client.check_worker(&args.topic, &args.group).await?;
-        for (flag, value) in [("--operator-type", &args.operator_type), ("--silence", &args.silence)] {
-            if value.is_some() && !topic.exclusive {
-                return Err(Failure::usage(format!("{flag}: {} is not an exclusive queue", args.topic)));
-            }
-        }
-        reaper::start();
-        if topic.exclusive {
-            watchdog::check_tools().await?;
-        }
-        if args.batch.is_some() && topic.exclusive {
-            return Err(Failure::usage(format!(
-                "--batch: {} is an exclusive queue, which runs one job at a time",
-                args.topic
-            )));
-        }
-        if !args.retry_on.is_empty() && topic.results_topic.is_empty() {
-            return Err(Failure::usage(format!("--retry-on: {} has no results topic for failed jobs", args.topic)));
-        }
-        let operator = operator::register(&client, &args, topic.exclusive).await?;
-        let (worker, _hook) = worker(&client, &args, operator.as_ref()).await?;
-
-        let partition_count = topic.partitions.len() as u32;
-        let attempts_max = topic.attempts_max;
-        let is_exclusive = topic.exclusive;
-        let has_large_payloads = topic.queue.is_some_and(|queue| queue.large_payloads);
-        let payload_size_max = if has_large_payloads { OUTPUT_SIZE_MAX } else { limits::PAYLOAD_SIZE_MAX };
-        let settings =
-            JobSettings { args, results_topic: topic.results_topic, attempts_max, is_exclusive, payload_size_max };
-        let idle = IdleTimer::new(settings.args.linger());
-        Ok(Self {
-            settings: Arc::new(settings),
-            client,
-            partition_count,
-            worker: Some(worker),
-            operator,
-            _hook,
-            running: 0,
-            ended: 0,
-            idle,
-        })
-    }
-
-    fn set_running(&mut self, count: u64) {
-        self.running = count;
-        self.operator.iter().for_each(|(_, presence)| presence.set_running_jobs(count as u32));
-    }
-}
-
-impl TaskSource<Vec<Outcome>, Failure> for Run {
-    async fn next(&mut self, stop: watch::Receiver<Stop>) -> Result<Option<Task<Vec<Outcome>>>, Failure> {
-        let settings = self.settings.clone();
-        let args = &self.settings.args;
-        let remaining = args.limit.unwrap_or(u64::MAX) - self.ended;
-        let Some(worker) = self.worker.as_mut().filter(|_| remaining > 0) else { return Ok(None) };
-        // Do not start more jobs than are still needed, so that the limit is exact.
-        let count_max = (remaining - self.running).min(args.batch_size() as u64) as usize;
-        let may_end = args.until_empty && self.running == 0;
-        let jobs = loop {
-            tokio::select! {
-                jobs = worker.next_batch(count_max, args.linger()), if count_max > 0 => match jobs {
-                    // Heartbeats cannot be stored during an outage. They register the operator again when it ends.
-                    Err(error) if self.operator.as_ref().is_some_and(|(id, _)| is_unregistered(&error, id)) => {
-                        tracing::warn!(%error, "cannot lease jobs; retrying");
-                        match self::worker(&self.client, args, self.operator.as_ref()).await {
-                            Ok(reopened) => (*worker, self._hook) = reopened,
-                            Err(error) if error.is_transient() => {}
-                            Err(error) => return Err(error.into()),
-                        }
-                    }
-                    jobs => break jobs?,
-                },
-                is_empty = self.idle.wait_empty(&self.client, args, self.partition_count), if may_end => {
-                    match worker.approval().refusal() {
-                        Some(reason) => return Err(Failure::failed(format!("NOT_APPROVED: {reason}"))),
-                        None if is_empty && !worker.admission().is_group_waiting() => break None,
-                        None => self.idle.ended(None),
-                    }
-                }
-                else => std::future::pending().await,
-            }
-        };
-        let Some(jobs) = jobs else { return Ok(None) };
-        self.set_running(self.running + jobs.len() as u64);
-        Ok(Some(Box::pin(async move { batch::run_jobs(jobs, &settings, stop).await })))
-    }
-
-    fn ended(&mut self, outcomes: Result<Vec<Outcome>, JoinError>) -> Result<(), Failure> {
-        let outcomes = outcomes.map_err(|error| Failure::failed(format!("a job's task failed: {error}")))?;
-        self.set_running(self.running - outcomes.len() as u64);
-        for outcome in outcomes {
-            self.idle.ended(outcome.retry_in);
-            self.ended += u64::from(report(&self.settings.args, outcome)?);
-        }
-        Ok(())
-    }
-
-    fn close(&mut self) -> Task<()> {
-        let worker = self.worker.take();
-        Box::pin(async {
-            if let Some(mut worker) = worker {
-                worker.stop(REQUEUE_TIMEOUT).await;
-            }
-        })
-    }
-}
-
-/// Prints the outcome of an attempt. Returns whether the job is finished for good.
-fn report(args: &WorkArgs, outcome: Outcome) -> Result<bool, Failure> {
-    let Outcome { partition, offset, attempt, settled, ended, detail, stored, denied, .. } = outcome;
-    if args.json {
-        output::json(&serde_json::json!({
-            "topic": args.topic, "partition": partition, "offset": offset,
-            "attempt": attempt, "settled": settled, "detail": detail,
-            "outcome": stored.map(arqon_sdk::Outcome::as_str),
-        }))?;
-    } else {
-        output::line(format_args!("{partition}/{offset} attempt {attempt}: {detail}"))?;
-    }
-    denied.map_or(Ok(ended), |denied| Err(Failure::failed(denied)))
+/// The first signal begins the drain, and the second kills the commands.
+async fn stop_on_signals(signals: &mut ExitSignals, executor: &Executor) -> Infallible {
+    signals.wait().await;
+    executor.stop();
+    signals.wait().await;
+    executor.advance(Stage::Killed);
+    pending().await
 }

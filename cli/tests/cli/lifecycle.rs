@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use arqon_operators::Presence;
+use arqon_sdk::executor::Presence;
 use arqon_sdk::wire::{self, ErrorCode};
 use arqon_sdk::{Client, Cost, Options, WorkerOptions};
 use rustix::process::{Pid, Signal, kill_process};

@@ -114,10 +114,13 @@ fn a_command_that_outlasts_the_drain_is_terminated_and_its_job_requeued() {
             worker.0.try_wait().unwrap().is_some()
         });
         let reported = worker.end();
-        assert_eq!(reported, "0/0 attempt 1: dropped by its worker, which was stopped; requeued\n");
+        assert_eq!(
+            reported,
+            "0/0 attempt 1: dropped by its worker, which was stopped; requeued without using an attempt\n"
+        );
         assert!(!is_running(pid_in(&child).unwrap()));
         let reported = Worker::start(&cluster, topic, &["--limit", "1"], "cat").end();
-        assert_eq!(reported, "0/0 attempt 2: done\n");
+        assert_eq!(reported, "0/0 attempt 1: done\n");
     }
     cluster.stop();
 }

@@ -1,13 +1,15 @@
 //! Operators that process several jobs in one call.
 
-use std::{slice, time::Duration};
+use std::time::Duration;
 
-use arqon_sdk::{Event, Job, NewEvent, Replay, Replays};
+use arqon_sdk::{
+    Event, Job, NewEvent, Replay, Replays,
+    executor::{Attempt, End, QueueSettings},
+};
 
 use super::{
-    AttemptError, JobError, JobReporter,
-    handler::{Handler, within},
-    job::catch_panic,
+    JobError, JobReporter,
+    handler::{Handler, end_of},
 };
 use crate::ConfigError;
 
@@ -73,15 +75,15 @@ impl Batching {
         Self { size, linger }
     }
 
-    /// The number of jobs in `parallelism` full batches.
-    pub(super) fn job_count(self, parallelism: u32) -> Result<u32, ConfigError> {
+    /// Checks that one worker may hold `parallelism` full batches.
+    pub(super) fn check(self, parallelism: u32) -> Result<(), ConfigError> {
         let size = self.size;
         let size_max = JOB_COUNT_MAX / parallelism.max(1);
         if !(1..=size_max).contains(&size) {
             let reason = format!("is {size}, must be 1 to {size_max} with a parallelism of {parallelism}");
             return Err(ConfigError::new("batch_size", reason));
         }
-        Ok(size * parallelism)
+        Ok(())
     }
 }
 
@@ -115,36 +117,22 @@ impl<'a> BatchJob<'a> {
     }
 }
 
-/// Calls the operator. On success there is exactly one result for each job.
-async fn call(operator: &impl BatchOperator, jobs: &[Job]) -> BatchResults {
-    let batch: Vec<_> = jobs.iter().map(BatchJob).collect();
-    let count = jobs.len();
-    let results =
-        catch_panic(&jobs[0].event, async { within(operator.job_timeout(), operator.run(&batch)).await }).await?;
-    if results.len() != count {
-        return Err(JobError::failed(format!("the operator returned {} results for {count} jobs", results.len())));
-    }
-    Ok(results)
-}
-
 pub(super) struct BatchHandler<O>(pub(super) O);
 
-impl<O: BatchOperator> Handler<Job> for BatchHandler<O> {
-    async fn handle(&self, job: &Job) -> Result<NewEvent, AttemptError> {
-        Ok(call(&self.0, slice::from_ref(job)).await?.remove(0)?)
+impl<O: BatchOperator> Handler for BatchHandler<O> {
+    fn configure(&self, settings: &mut QueueSettings) {
+        settings.replays = self.0.replays();
+        settings.worker.replay_safe = self.0.replay_safe();
+        settings.handler.timeout = self.0.job_timeout();
     }
 
-    async fn handle_together(&self, jobs: &[Job]) -> Option<Vec<Result<NewEvent, JobError>>> {
-        let [first, _, ..] = jobs else { return None };
-        let results = call(&self.0, jobs).await;
-        if let Err(error) = &results {
-            let topic = &*first.event.topic;
-            let count = jobs.len();
-            tracing::warn!(topic, count, "a batch failed; running its jobs one at a time");
-            tracing::debug!(%error, "the batch's error");
+    async fn handle(&self, attempts: &[Attempt]) -> Result<Vec<End>, End> {
+        let jobs: Vec<_> = attempts.iter().map(|attempt| BatchJob(attempt.job())).collect();
+        let results = self.0.run(&jobs).await.map_err(|error| end_of(Err(error)))?;
+        let count = jobs.len();
+        if results.len() != count {
+            return Err(End::Failed(format!("the operator returned {} results for {count} jobs", results.len())));
         }
-        results.ok()
+        Ok(results.into_iter().map(end_of).collect())
     }
-
-    async fn when_ready(&self) {}
 }

@@ -1,31 +1,43 @@
-//! What the run loop calls for each job: an [`Operator`], a batch operator or a rig.
+//! What the run loop calls: an [`Operator`], a batch operator or a rig.
 
-use std::time::Duration;
+use arqon_sdk::{
+    Event, NewEvent,
+    executor::{Attempt, End, QueueSettings},
+};
 
-use arqon_sdk::{Event, NewEvent};
-use tokio::time::timeout;
+use super::{AttemptError, JobError, Operator, failed_result};
 
-use super::{AttemptError, JobError, Operator, bus::Lease, failed_result};
+pub(super) trait Handler: Send + Sync + 'static {
+    /// Whether it confirms emergency stops.
+    const IS_RIG: bool = false;
 
-/// The methods are as in [`Operator`].
-pub(crate) trait Handler<L>: Send + Sync + 'static {
-    fn handle(&self, lease: &L) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send;
+    /// Adds what the operator declares about itself.
+    fn configure(&self, settings: &mut QueueSettings);
 
-    /// The outcome of each job, or `None` to handle them one at a time.
-    fn handle_together(&self, _leases: &[L]) -> impl Future<Output = Option<Vec<Result<NewEvent, JobError>>>> + Send {
-        async { None }
+    /// One end for each attempt, or the failure of the whole call. Only a batch operator gets several attempts.
+    fn handle(&self, attempts: &[Attempt]) -> impl Future<Output = Result<Vec<End>, End>> + Send;
+
+    /// See [`Operator::ready`].
+    fn when_ready(&self) -> impl Future<Output = ()> + Send {
+        async {}
     }
 
-    fn when_ready(&self) -> impl Future<Output = ()> + Send;
-
+    /// See [`Operator::failed`].
     fn failure(&self, job: &Event, message: &str) -> NewEvent {
         failed_result(job, message)
     }
 }
 
-impl<O: Operator, L: Lease> Handler<L> for O {
-    fn handle(&self, lease: &L) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send {
-        within(self.job_timeout(), self.dispatch(lease.job(), lease.attempt(), lease.replay()))
+impl<O: Operator> Handler for O {
+    fn configure(&self, settings: &mut QueueSettings) {
+        settings.replays = self.replays();
+        settings.worker.replay_safe = self.replay_safe();
+        settings.handler.timeout = self.job_timeout();
+    }
+
+    async fn handle(&self, attempts: &[Attempt]) -> Result<Vec<End>, End> {
+        let job = attempts[0].job();
+        Ok(vec![end_of(self.dispatch(&job.event, job.attempt, job.replay()).await)])
     }
 
     fn when_ready(&self) -> impl Future<Output = ()> + Send {
@@ -37,13 +49,12 @@ impl<O: Operator, L: Lease> Handler<L> for O {
     }
 }
 
-/// Drops `work` and fails if it takes longer than `limit`.
-pub(super) async fn within<T, E: From<JobError>>(
-    limit: Option<Duration>,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    let Some(limit) = limit else { return work.await };
-    timeout(limit, work).await.unwrap_or_else(|_| {
-        Err(JobError::failed(format!("the operator did not end within {} s", limit.as_secs_f64())).into())
-    })
+/// The end of an attempt for which the operator has returned `outcome`.
+pub(super) fn end_of(outcome: Result<NewEvent, impl Into<AttemptError>>) -> End {
+    match outcome.map_err(Into::into).inspect_err(|error| tracing::debug!(?error, "the operator returned an error")) {
+        Ok(result) => End::Result(result),
+        Err(AttemptError::Ended(JobError::Failed(message))) => End::Failed(message),
+        Err(AttemptError::Ended(JobError::Retry { delay, reason })) => End::Retry { delay: Some(delay), reason },
+        Err(AttemptError::Postponed { delay, .. }) => End::Postponed(delay),
+    }
 }

@@ -4,19 +4,22 @@ use std::{
     fmt::Write as _,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use antidote::Mutex;
-use arqon_sdk::Approval;
+use arqon_sdk::executor::Queue;
 use prometheus_client::{
     encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::Registry,
 };
-use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+/// How often [`Metrics::wait_ready`] checks.
+const READINESS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How a job ended in this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,10 +73,9 @@ struct Inner {
     heartbeat_failures: Counter,
     credential_rejected: Gauge<i64, AtomicI64>,
     credential_rejections: Counter,
-    registered: AtomicBool,
-    leasing: AtomicBool,
-    approval: Mutex<Approval>,
-    readiness_changed: Notify,
+    is_operator_ready: AtomicBool,
+    /// Set while the operator runs.
+    queue: Mutex<Option<Queue>>,
 }
 
 impl Default for Metrics {
@@ -120,10 +122,8 @@ impl Metrics {
             heartbeat_failures,
             credential_rejected,
             credential_rejections,
-            registered: AtomicBool::new(false),
-            leasing: AtomicBool::new(false),
-            approval: Mutex::default(),
-            readiness_changed: Notify::new(),
+            is_operator_ready: AtomicBool::new(false),
+            queue: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -143,11 +143,14 @@ impl Metrics {
     /// The reason the operator is not taking jobs, or `None` if it is ready.
     #[must_use]
     pub fn not_ready(&self) -> Option<&'static str> {
-        if !self.inner.registered.load(Ordering::Relaxed) {
+        let queue = self.inner.queue.lock();
+        if !queue.as_ref().and_then(Queue::presence).is_some_and(|presence| presence.is_registered()) {
             Some("not registered")
         } else if self.inner.credential_rejected.get() > 0 {
             Some("the worker rejects the shim's credential")
-        } else if !self.inner.leasing.load(Ordering::Relaxed) {
+        } else if !self.inner.is_operator_ready.load(Ordering::Relaxed)
+            || !queue.as_ref().is_some_and(Queue::is_leasing)
+        {
             Some("not taking jobs")
         } else {
             None
@@ -156,59 +159,41 @@ impl Metrics {
 
     /// Why the operator gets no live jobs although it asks for them.
     pub(crate) fn not_approved(&self) -> Option<String> {
-        self.inner.approval.lock().refusal()
-    }
-
-    pub(crate) fn set_approval(&self, approval: Approval) {
-        *self.inner.approval.lock() = approval;
+        self.inner.queue.lock().as_ref()?.approval().refusal()
     }
 
     /// Resolves when the operator takes jobs, that is, when [`Metrics::not_ready`] is `None`.
     pub async fn wait_ready(&self) {
-        loop {
-            let changed = self.inner.readiness_changed.notified();
-            if self.not_ready().is_none() {
-                return;
-            }
-            changed.await;
+        while self.not_ready().is_some() {
+            sleep(READINESS_INTERVAL).await;
         }
     }
 
     /// All values in the Prometheus (OpenMetrics) text format.
     #[must_use]
     pub fn text(&self) -> String {
+        if let Some(presence) = self.inner.queue.lock().as_ref().and_then(Queue::presence) {
+            self.inner.heartbeat_failures.inner().fetch_max(presence.failure_count().into(), Ordering::Relaxed);
+        }
         let mut out = String::new();
         // Writing to a String cannot fail.
         let _ = encode(&mut out, &self.inner.registry);
         out
     }
 
-    pub(crate) fn set_running(&self, count: u32) {
-        self.inner.running.set(count.into());
+    /// Takes readiness and heartbeat failures from `queue`, until the returned value is dropped.
+    pub(super) fn observe(&self, queue: &Queue) -> Observation<'_> {
+        *self.inner.queue.lock() = Some(queue.clone());
+        Observation(&self.inner)
     }
 
-    pub(crate) fn started(&self) {
-        self.inner.running.inc();
+    pub(super) fn start(&self, job_count: usize) -> RunningJobs<'_> {
+        self.inner.running.inc_by(job_count as i64);
+        RunningJobs { metrics: &self.inner, started: Instant::now(), count: job_count.into() }
     }
 
-    pub(crate) fn ended(&self, end: JobEnd, took: Duration) {
-        self.inner.running.dec();
-        self.inner.jobs.get_or_create(&EndLabel { end }).inc();
-        self.inner.duration.observe(took.as_secs_f64());
-    }
-
-    pub(crate) fn announced(&self, success: bool) {
-        self.inner.registered.store(success, Ordering::Relaxed);
-        self.inner.readiness_changed.notify_waiters();
-        if !success {
-            self.inner.heartbeat_failures.inc();
-        }
-    }
-
-    pub(crate) fn set_leasing(&self, leasing: bool) {
-        if self.inner.leasing.swap(leasing, Ordering::Relaxed) != leasing {
-            self.inner.readiness_changed.notify_waiters();
-        }
+    pub(super) fn set_operator_ready(&self, is_ready: bool) {
+        self.inner.is_operator_ready.store(is_ready, Ordering::Relaxed);
     }
 
     pub(crate) fn count_credential_rejection(&self) {
@@ -216,8 +201,37 @@ impl Metrics {
     }
 
     pub(crate) fn set_credential_rejected(&self, is_rejected: bool) {
-        if self.inner.credential_rejected.set(is_rejected.into()) != i64::from(is_rejected) {
-            self.inner.readiness_changed.notify_waiters();
-        }
+        self.inner.credential_rejected.set(is_rejected.into());
+    }
+}
+
+/// Releases the queue, which refers to the operator and so possibly to these metrics.
+pub(super) struct Observation<'a>(&'a Inner);
+
+impl Drop for Observation<'_> {
+    fn drop(&mut self) {
+        self.0.queue.lock().take();
+    }
+}
+
+/// The jobs of one call. They count as running until they end or this is dropped.
+pub(super) struct RunningJobs<'a> {
+    metrics: &'a Inner,
+    started: Instant,
+    count: AtomicUsize,
+}
+
+impl RunningJobs<'_> {
+    pub(super) fn ended(&self, end: JobEnd) {
+        self.count.fetch_sub(1, Ordering::Relaxed);
+        self.metrics.running.dec();
+        self.metrics.jobs.get_or_create(&EndLabel { end }).inc();
+        self.metrics.duration.observe(self.started.elapsed().as_secs_f64());
+    }
+}
+
+impl Drop for RunningJobs<'_> {
+    fn drop(&mut self) {
+        self.metrics.running.dec_by(*self.count.get_mut() as i64);
     }
 }

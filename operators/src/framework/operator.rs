@@ -2,16 +2,9 @@
 
 use std::time::Duration;
 
-use arqon_proto::EventType;
 use arqon_sdk::{Event, Job, NewEvent, Replay, Replays};
-use uuid::Uuid;
 
-use crate::json;
-
-/// Longest error text in a result, in bytes.
-const ERROR_TEXT_SIZE_MAX: usize = 1_000;
-/// Longest `job_id` that is copied into a result, in bytes of JSON.
-const JOB_ID_SIZE_MAX: usize = 1_000;
+use super::failed_result;
 
 /// Does the work of one operator type.
 ///
@@ -170,51 +163,10 @@ impl From<AttemptError> for JobError {
     }
 }
 
-/// The job's id as JSON: the payload's `job_id` if that is a string or a number, otherwise the event id as a quoted
-/// UUID.
-#[must_use]
-pub fn job_id(job: &Event) -> String {
-    let usable = |raw: &&str| {
-        let is_text_or_number = raw.starts_with(|c: char| c == '"' || c == '-' || c.is_ascii_digit());
-        is_text_or_number && raw.len() <= JOB_ID_SIZE_MAX
-    };
-    match json::member(&job.payload, "job_id").filter(usable) {
-        Some(raw) => raw.to_owned(),
-        None => format!("\"{}\"", Uuid::from_bytes(job.id)),
-    }
-}
-
-/// Builds the result of a failed job: `{"job_id": ..., "error": "..."}`. The message is reduced to one line of at most
-/// 1,000 bytes.
-#[must_use]
-pub fn failed_result(job: &Event, message: &str) -> NewEvent {
-    let mut line: String = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    if line.len() > ERROR_TEXT_SIZE_MAX {
-        let ends = line.char_indices().map(|(start, c)| start + c.len_utf8());
-        line.truncate(ends.take_while(|end| *end <= ERROR_TEXT_SIZE_MAX).last().unwrap_or(0));
-        line.push_str("...");
-    }
-    let error = serde_json::Value::String(line);
-    NewEvent::new(format!("{{\"job_id\":{},\"error\":{error}}}", job_id(job)))
-}
-
 /// As [`Event::result_id`].
 #[must_use]
 pub fn result_id(job: &Event, group: &str) -> [u8; 16] {
     job.result_id(group)
-}
-
-/// Fills in the result fields that the operator left empty.
-pub(crate) fn finish(mut result: NewEvent, job: &Event, group: &str, schema: &str) -> NewEvent {
-    result.id = Some(result_id(job, group));
-    result.event_type = EventType::JobResult;
-    if result.schema.is_empty() {
-        schema.clone_into(&mut result.schema);
-    }
-    if result.key.is_empty() {
-        result.key = job.key.clone();
-    }
-    result
 }
 
 #[cfg(test)]
@@ -231,36 +183,6 @@ mod tests {
             payload: payload.to_owned().into(),
             ..Event::default()
         }
-    }
-
-    #[test]
-    fn the_job_id_is_copied_verbatim() {
-        let own = "\"07070707-0707-0707-0707-070707070707\"".to_owned();
-        let long = format!("{{\"job_id\":\"{}\"}}", "x".repeat(2_000));
-        for (payload, expected) in [
-            (r#"{"job_id":"a\"b"}"#, r#""a\"b""#),
-            (r#"{"x":1,"job_id": 340282366920938463463374607431768211455}"#, "340282366920938463463374607431768211455"),
-            (r#"{"job_id":-1}"#, "-1"),
-            (r#"{"job_id":null}"#, own.as_str()),
-            (r#"{"job_id":{"a":1}}"#, own.as_str()),
-            (r#"{}"#, own.as_str()),
-            ("[1]", own.as_str()),
-            ("not json", own.as_str()),
-            ("\u{0}", own.as_str()),
-            (&long, own.as_str()),
-        ] {
-            assert_eq!(job_id(&job(payload)), expected, "{payload}");
-        }
-    }
-
-    #[test]
-    fn a_failure_is_one_bounded_line_of_json() {
-        let message = format!("first \"line\"\nsecond {}", "ä".repeat(2_000));
-        let result = failed_result(&job(r#"{"job_id":"j1"}"#), &message);
-        let json: serde_json::Value = serde_json::from_slice(&result.payload).unwrap();
-        assert_eq!(json["job_id"], "j1");
-        let error = json["error"].as_str().unwrap();
-        assert!(error.starts_with("first \"line\" second ää") && error.len() < 1_010, "{error}");
     }
 
     #[test]
@@ -281,16 +203,6 @@ mod tests {
         ids.sort_unstable();
         ids.dedup();
         assert_eq!(ids.len(), 6);
-        assert_eq!(Uuid::from_bytes(ids[0]).get_version_num(), 8);
-    }
-
-    #[test]
-    fn fields_set_by_the_operator_are_kept() {
-        let result = finish(NewEvent::new("r"), &job("{}"), "g", "a.result.v1");
-        assert_eq!((result.schema.as_str(), &result.key[..]), ("a.result.v1", &b"k"[..]));
-        assert_eq!(result.event_type, EventType::JobResult);
-        let own = NewEvent::new("r").schema("b.result.v2").key("own");
-        let result = finish(own, &job("{}"), "g", "a.result.v1");
-        assert_eq!((result.schema.as_str(), &result.key[..]), ("b.result.v2", &b"own"[..]));
+        assert_eq!(ids[0][6] >> 4, 8, "the UUID's version");
     }
 }

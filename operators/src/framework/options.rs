@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use arqon_proto::{check_schema, check_tenant, check_topic, lifecycle::check_version, limits, results_topic_of, wire};
+use arqon_sdk::{WorkerOptions, executor::QueueSettings};
 
-use super::metrics::Metrics;
+use super::{Batching, Metrics};
 use crate::ConfigError;
 
 /// Maximum number of concurrent jobs per operator.
@@ -86,6 +87,25 @@ impl RunOptions {
             return Err(ConfigError::new("drain_ms", reason));
         }
         Ok(())
+    }
+
+    /// Validates the options and `batching`, and converts them for the executor.
+    pub(super) fn queue_settings(&self, batching: Batching) -> Result<QueueSettings, ConfigError> {
+        self.check()?;
+        batching.check(self.parallelism)?;
+        let worker = WorkerOptions {
+            group: self.group.clone(),
+            parallelism: self.parallelism as usize,
+            lease: self.lease,
+            ..WorkerOptions::default()
+        };
+        let mut settings = QueueSettings::new(&self.jobs_topic, worker);
+        settings.results_topic = Some(self.results_topic.clone());
+        settings.handler.result_schema.clone_from(&self.result_schema);
+        settings.batch_size = batching.size as usize;
+        settings.linger = batching.linger;
+        settings.drain = self.drain;
+        Ok(settings)
     }
 }
 

@@ -1,8 +1,14 @@
 //! The [`Rig`] trait, for operators that drive hardware.
 
-use arqon_sdk::{Cost, Event, Job, NewEvent, Pulse, Refusal, Replay, Replays, SilenceHook};
+use arqon_sdk::{
+    Cost, Event, Job, NewEvent, Pulse, Refusal, Replay, Replays, SilenceHook,
+    executor::{Attempt, End, QueueSettings},
+};
 
-use super::{AttemptError, JobError, handler::Handler};
+use super::{
+    AttemptError, JobError,
+    handler::{Handler, end_of},
+};
 use crate::json;
 
 /// An operator that drives hardware, from an exclusive queue. Run it with [`crate::run_rig`].
@@ -147,9 +153,17 @@ impl<'a> RigJob<'a> {
 
 pub(super) struct RigHandler<R>(pub(super) R);
 
-impl<R: Rig> Handler<Job> for RigHandler<R> {
-    async fn handle(&self, job: &Job) -> Result<NewEvent, AttemptError> {
-        self.0.run(RigJob(job)).await
+impl<R: Rig> Handler for RigHandler<R> {
+    const IS_RIG: bool = true;
+
+    fn configure(&self, settings: &mut QueueSettings) {
+        settings.replays = self.0.replays();
+        settings.worker.replay_safe = self.0.replay_safe();
+        settings.silence = self.0.silence_hook();
+    }
+
+    async fn handle(&self, attempts: &[Attempt]) -> Result<Vec<End>, End> {
+        Ok(vec![end_of(self.0.run(RigJob(attempts[0].job())).await)])
     }
 
     fn when_ready(&self) -> impl Future<Output = ()> + Send {

@@ -38,17 +38,17 @@ fn read(path: &Path) -> io::Result<Vec<wire::Event>> {
 }
 
 /// Marks the result of each follow-up that has no receipt in `file`, as when its command ran in a container.
-pub(in crate::command) fn mark_unread(file: &NamedTempFile, jobs: &[Job], results: Vec<NewEvent>) -> Vec<NewEvent> {
+pub(in crate::command) fn mark_unread(file: &NamedTempFile, jobs: &[&Job], results: Vec<NewEvent>) -> Vec<NewEvent> {
     let events = read(file.path()).unwrap_or_default();
     let is_unread = |job: &Job| is_follow_up(job) && !events.contains(&receipt_of(&job.event));
-    let results = jobs.iter().zip(results);
+    let results = jobs.iter().copied().zip(results);
     results
         .map(|(job, result)| if is_unread(job) { result.header(MEMBERS_UNREAD_HEADER, "1") } else { result })
         .collect()
 }
 
 /// Writes the replayed follow-ups among `jobs`, if there are any.
-pub(in crate::command) fn write(jobs: &[Job]) -> io::Result<Option<NamedTempFile>> {
+pub(in crate::command) fn write(jobs: &[&Job]) -> io::Result<Option<NamedTempFile>> {
     let mut encoded = Vec::new();
     for job in jobs.iter().filter(|job| is_follow_up(job)) {
         let event = Event { payload: Bytes::new(), ..Event::clone(&job.event) };

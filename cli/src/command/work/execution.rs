@@ -9,17 +9,14 @@ use std::io::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::os::fd::AsFd;
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
 
 use arqon_operators::process_group::ProcessGroup;
 use arqon_operators::reaper::Watched;
-use arqon_operators::tasks::{Stop, stopped};
 use futures_util::future::{OptionFuture, join};
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::stderr::Stderr;
 use super::watchdog::{Supervision, Watchdog};
@@ -66,10 +63,8 @@ pub(super) struct Streams<'a> {
 /// How the wait for a command ends.
 enum End {
     Exit(io::Result<ExitStatus>),
-    TimedOut,
     OutputTooLarge,
-    Stopped,
-    Lost,
+    Interrupted(Failed),
 }
 
 /// The command that runs `script`, without the worker's credentials.
@@ -86,14 +81,14 @@ pub(super) fn shell(script: &str, is_supervised: bool) -> Command {
 }
 
 /// Runs a `command` from [`shell`], and returns its standard output. Background processes that it leaves behind keep
-/// running, unless it fails or has a `supervision`.
+/// running, unless it fails or has a `supervision`. It is terminated when `interrupted` gives a reason, and `killed` cuts
+/// its grace period short.
 pub(super) async fn run(
     mut command: Command,
     streams: Streams<'_>,
-    limit: Duration,
     supervision: Option<Supervision<'_>>,
-    stop: &mut watch::Receiver<Stop>,
-    lost: impl Future<Output = ()>,
+    interrupted: impl Future<Output = Failed>,
+    killed: impl Future<Output = ()>,
 ) -> (Result<Vec<u8>, Failed>, Exit) {
     let started =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().and_then(|child| {
@@ -104,7 +99,7 @@ pub(super) async fn run(
         Err(error) => return (Err(Failed::Command(format!("cannot run sh: {error}"))), Exit::NotStarted),
     };
     let _watched = child.id().filter(|_| watchdog.is_none()).map(Watched::new);
-    let ended = wait(child, streams, limit, supervision, stop, lost);
+    let ended = wait(child, streams, supervision, interrupted, killed);
     let Some(mut watchdog) = watchdog else { return ended.await };
     let (output, exit) = tokio::select! {
         biased;
@@ -123,10 +118,9 @@ pub(super) async fn run(
 async fn wait(
     mut child: Child,
     streams: Streams<'_>,
-    limit: Duration,
     supervision: Option<Supervision<'_>>,
-    stop: &mut watch::Receiver<Stop>,
-    lost: impl Future<Output = ()>,
+    interrupted: impl Future<Output = Failed>,
+    killed: impl Future<Output = ()>,
 ) -> (Result<Vec<u8>, Failed>, Exit) {
     let group = ProcessGroup::of(&child);
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (child.stdin.take(), child.stdout.take(), child.stderr.take())
@@ -146,9 +140,7 @@ async fn wait(
     let end = tokio::select! {
         biased;
         status = child.wait() => End::Exit(status),
-        () = sleep(limit) => End::TimedOut,
-        () = stopped(stop, Stop::End) => End::Stopped,
-        () = lost => End::Lost,
+        failed = interrupted => End::Interrupted(failed),
         never = feed => match never {},
         () = printed.read(output_size_max) => End::OutputTooLarge,
     };
@@ -156,7 +148,7 @@ async fn wait(
     let output = std::mem::take(&mut printed.output);
     let stderr_tail = std::mem::take(&mut printed.log).finish();
     let pipes_closed = printed.detach();
-    let mut exit = end_processes(child, group, matches!(end, End::Exit(_)), supervision, stop).await;
+    let mut exit = end_processes(child, group, matches!(end, End::Exit(_)), supervision, killed).await;
     if !is_started {
         exit = Exit::NotStarted;
     }
@@ -166,7 +158,7 @@ async fn wait(
     {
         exit = Exit::Unclean(LEFT_BEHIND);
     }
-    (result(end, output, &stderr_tail, limit, output_size_max), exit)
+    (result(end, output, &stderr_tail, output_size_max), exit)
 }
 
 /// Terminates the command unless it `has_exited`, and whatever a failed or supervised one has left behind.
@@ -175,11 +167,11 @@ async fn end_processes(
     group: ProcessGroup,
     has_exited: bool,
     supervision: Option<Supervision<'_>>,
-    stop: &mut watch::Receiver<Stop>,
+    killed: impl Future<Output = ()>,
 ) -> Exit {
     let kill_now = async {
         tokio::select! {
-            () = stopped(stop, Stop::Kill) => {}
+            () = killed => {}
             Some(()) = OptionFuture::from(supervision.map(Supervision::overdue)) => {}
         }
     };
@@ -201,22 +193,15 @@ async fn end_processes(
     code.filter(|code| !SIGNAL_CODES.contains(code)).map_or(Exit::Unclean("the command died of a signal"), Exit::Code)
 }
 
-fn result(
-    end: End,
-    output: Vec<u8>,
-    stderr_tail: &str,
-    limit: Duration,
-    output_size_max: usize,
-) -> Result<Vec<u8>, Failed> {
+fn result(end: End, output: Vec<u8>, stderr_tail: &str, output_size_max: usize) -> Result<Vec<u8>, Failed> {
     let too_large = || {
         let advice = "store large output as an artifact (arqon artifact put), or allow it with `arqon queue set --large-payloads`";
         format!("the command printed more than {output_size_max} bytes, the limit of a payload; {advice}")
     };
     let mut code = None;
     let problem = match end {
-        End::Stopped => return Err(Failed::Stopped),
-        End::Lost => return Err(Failed::Lost),
-        End::TimedOut => format!("the command took longer than {} s", limit.as_secs_f64()),
+        End::Interrupted(Failed::Command(problem)) => problem,
+        End::Interrupted(failed) => return Err(failed),
         End::OutputTooLarge => too_large(),
         End::Exit(_) if output.len() > output_size_max => too_large(),
         End::Exit(Ok(status)) if status.success() => return Ok(output),
@@ -311,24 +296,29 @@ fn describe(status: ExitStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, ready};
     use std::path::Path;
+    use std::time::Duration;
 
     use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-    use tokio::time::timeout;
+    use tokio::time::sleep;
 
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    async fn sh_until(script: &str, limit: Duration, stop: &watch::Sender<Stop>) -> Result<String, Failed> {
+    async fn sh_until(
+        script: &str,
+        interrupted: impl Future<Output = Failed>,
+        killed: impl Future<Output = ()>,
+    ) -> Result<String, Failed> {
         let streams = Streams { input: b"job", output_size_max: 1 << 20, stderr: Stderr::default() };
-        let (output, _) =
-            run(shell(script, false), streams, limit, None, &mut stop.subscribe(), std::future::pending()).await;
+        let (output, _) = run(shell(script, false), streams, None, interrupted, killed).await;
         output.map(|output| String::from_utf8(output).unwrap())
     }
 
     async fn sh(script: &str) -> Result<String, Failed> {
-        sh_until(script, TIMEOUT, &watch::Sender::new(Stop::No)).await
+        sh_until(script, pending(), pending()).await
     }
 
     async fn problem(script: &str) -> String {
@@ -399,8 +389,12 @@ mod tests {
         let clean = format!("trap 'sleep 0.1; touch {}; exit' TERM", cleaned.display());
         // The shell exits immediately; its child needs time to clean up.
         let script = format!("sh -c \"{clean}; echo \\$\\$ > {}; while :; do sleep 0.01; done\"; :", child.display());
-        let timed_out = sh_until(&script, Duration::from_secs(2), &watch::Sender::new(Stop::No)).await;
-        assert_eq!(timed_out, Err(Failed::Command("the command took longer than 2 s".to_owned())));
+        let interrupted = async {
+            eventually(|| pid_in(&child).is_some()).await;
+            Failed::Command("timed out".to_owned())
+        };
+        let ended = sh_until(&script, interrupted, pending()).await;
+        assert!(matches!(ended, Err(Failed::Command(problem)) if problem.starts_with("timed out")));
         assert!(cleaned.exists() && !runs(pid_in(&child).unwrap()), "the child has exited before the job is requeued");
     }
 
@@ -409,14 +403,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
         let script = format!("trap '' TERM; sleep 3600 & echo $! > {}; wait", file.display());
-        let stop = watch::Sender::new(Stop::No);
         let stopping = async {
             eventually(|| pid_in(&file).is_some()).await;
-            stop.send_replace(Stop::End);
-            stop.send_replace(Stop::Kill);
+            Failed::Stopped
         };
-        let (ended, ()) = tokio::join!(sh_until(&script, TIMEOUT, &stop), stopping);
-        assert_eq!(ended, Err(Failed::Stopped));
+        assert_eq!(sh_until(&script, stopping, ready(())).await, Err(Failed::Stopped));
         eventually(|| !runs(pid_in(&file).unwrap())).await;
     }
 }

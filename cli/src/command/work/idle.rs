@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_proto::wire;
-use arqon_sdk::{Client, From, Job};
+use arqon_sdk::{Client, From};
 use tokio::time::{Instant, sleep_until};
 
 use super::{WorkArgs, operator::ReplayMode};
@@ -111,10 +111,4 @@ fn ready_count(leader: &wire::PartitionStatus, group: &str) -> u64 {
     // A group without a queue in this partition has the backlog without a name.
     let backlog = [group, ""].into_iter().find_map(|name| leader.backlogs.iter().find(|known| known.group == name));
     backlog.filter(|_| !is_paused).map_or(0, |backlog| backlog.ready)
-}
-
-/// The longest delay before a job that failed in this attempt is retried.
-pub(super) fn retry_delay_max(attempt: u32, retry_delay: Option<Duration>) -> Duration {
-    // The delay sent to the broker has random jitter, so allow for that.
-    retry_delay.unwrap_or_else(|| Job::pause_after(attempt) * 3 / 2)
 }

@@ -1,9 +1,9 @@
 //! `arqon work` as a registered operator, which can be load-tested, approved and stopped.
 
-use arqon_operators::{Presence, check_registration};
+use arqon_operators::{check_registration, platform::host_name};
 use arqon_proto::{provenance::REPLAY_UNSAFE_CAPABILITY, wire};
 use arqon_replay::lifecycle::VersionName;
-use arqon_sdk::{Client, Job, Replays};
+use arqon_sdk::{Job, Replays};
 
 use super::WorkArgs;
 use crate::Failure;
@@ -25,13 +25,8 @@ pub(super) fn replays(args: &WorkArgs) -> Replays {
     }
 }
 
-/// Registers the worker if it has `--operator` or its queue is exclusive, since only an operator may fire. Also returns its
-/// operator id.
-pub(super) async fn register(
-    client: &Client,
-    args: &WorkArgs,
-    is_exclusive: bool,
-) -> Result<Option<(String, Presence)>, Failure> {
+/// The worker is an operator if it has `--operator` or its queue is exclusive, since only an operator may fire.
+pub(super) fn registration(args: &WorkArgs, is_exclusive: bool) -> Result<Option<wire::OperatorRegistration>, Failure> {
     let first_segment = args.topic.split('.').next().unwrap_or_default();
     let (flag, operator_type, version) = match &args.operator {
         Some(VersionName { operator_type, version }) => ("--operator", operator_type.as_str(), version.as_str()),
@@ -40,24 +35,22 @@ pub(super) async fn register(
         }
         None => return Ok(None),
     };
-    let operator_id = format!("{operator_type}-work");
-    let queue = wire::AppQueue { topic: args.topic.clone(), group: args.group.clone() };
     let refuses_replays = args.replays.is_some() && !args.replay_safe;
     let mut capabilities = args.labels.clone();
     capabilities.extend(refuses_replays.then(|| REPLAY_UNSAFE_CAPABILITY.to_owned()));
     let registration = wire::OperatorRegistration {
-        operator_id: operator_id.clone(),
+        operator_id: format!("{operator_type}-work"),
         operator_type: operator_type.to_owned(),
         version: version.to_owned(),
         hardware_profile: args.hardware_profile.as_deref().unwrap_or("cpu").to_owned(),
         capabilities,
         stage: "staging".to_owned(),
         app: args.app.clone().unwrap_or_default(),
-        app_queues: Vec::from_iter(args.app.is_some().then_some(queue)),
+        host: host_name(),
         ..Default::default()
     };
     check_registration(&registration).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
-    Ok(Some((operator_id, Presence::start(client, registration).await?)))
+    Ok(Some(registration))
 }
 
 /// `APP@VERSION`, to which the jobs that the command submits are pinned. Empty without `--app`.

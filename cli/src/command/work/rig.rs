@@ -4,24 +4,31 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arqon_operators::tasks::Stop;
+use arqon_operators::is_repeatable;
 use arqon_proto::limits;
-use arqon_sdk::{Cost, Interruption, Job, Pulse, SilenceHook};
-use tokio::sync::watch;
+use arqon_sdk::executor::Queue;
+use arqon_sdk::{Cost, Interruption, Job, Pulse, Refusal, SilenceHook};
 
 use super::WorkArgs;
 use super::execution::{self, Exit, Failed, Streams};
 use super::stderr::Stderr;
 use super::watchdog::Supervision;
 
-/// Resolves when the command must end: its lease is lost, or its pulse is interrupted.
-pub(super) async fn interrupted(job: &Job, pulse: Option<&Pulse>) -> Interruption {
-    match pulse {
-        Some(pulse) => pulse.signal().interrupted().await,
-        None => {
-            job.lost().await;
-            Interruption::LeaseLost
-        }
+/// Asks for permission to run the command for `job`, if the queue is exclusive and the job has effects.
+pub(super) async fn fire(job: &Job, queue: &Queue, timeout: Duration) -> Result<Option<Pulse>, Refusal> {
+    if !queue.description().exclusive || !job.has_effects() {
+        return Ok(None);
+    }
+    // A time of zero would mean no timeout.
+    let worst_case = Cost { time: timeout.max(Duration::from_micros(1)), ..Cost::default() };
+    job.fire_within_budget(worst_case, is_repeatable(&job.event)).await.map(Some)
+}
+
+/// Why the command of an interrupted pulse has no result.
+pub(super) fn failure_of(interruption: Interruption) -> Failed {
+    match interruption {
+        Interruption::LeaseLost => Failed::Lost,
+        interruption => Failed::Command(interruption.to_string()),
     }
 }
 
@@ -47,8 +54,7 @@ async fn silence(script: Arc<str>, lease: Duration) -> Result<(), String> {
     let streams = Streams { input: b"", output_size_max: limits::PAYLOAD_SIZE_MAX, stderr: Stderr::default() };
     let command = execution::shell(&script, true);
     let supervision = Some(Supervision { lease, pulse: None });
-    let (_sender, mut stop) = watch::channel(Stop::No);
-    match execution::run(command, streams, Duration::MAX, supervision, &mut stop, pending()).await.0 {
+    match execution::run(command, streams, supervision, pending(), pending()).await.0 {
         Ok(_) => Ok(()),
         Err(Failed::Command(problem) | Failed::Exit(_, problem) | Failed::Refused(_, problem)) => Err(problem),
         Err(Failed::Stopped | Failed::Lost) => Err("the command was terminated".to_owned()),
