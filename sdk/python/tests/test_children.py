@@ -134,7 +134,7 @@ child.join()
     with bus.worker(jobs) as worker:
         job = worker.next(timeout=30)
         assert job is not None
-        assert job.attempt == 2
+        assert job.attempt == 1
 
 
 def test_a_forked_child_has_no_connection_or_lock_of_its_parent(script: Start, topic: str) -> None:

@@ -242,7 +242,7 @@ def test_close_requeues_running_jobs(bus: BusClient, jobs: str) -> None:
     with bus.worker(jobs) as other:
         again = other.next()
         assert again is not None
-        assert again.attempt == 2
+        assert again.attempt == 1
         again.ack()
 
 

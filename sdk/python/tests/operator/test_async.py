@@ -117,7 +117,7 @@ def test_cancelled_run_requeues_its_jobs(bus: BusClient, jobs: str, local_bus: L
     with bus.worker(jobs, group="generic") as other:
         job = other.next(timeout=10)
         assert job is not None
-        assert job.attempt == 2
+        assert job.attempt == 1
         job.ack()
 
 

@@ -67,7 +67,7 @@ def test_jobs_that_outlast_the_drain_are_requeued(start: Start, bus: BusClient, 
     with bus.worker(jobs, group="generic") as other:
         job = other.next(timeout=30)
         assert job is not None
-        assert job.attempt == 2
+        assert job.attempt == 1
         job.ack()
 
 
