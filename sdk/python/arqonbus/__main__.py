@@ -11,7 +11,7 @@ import sys
 from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 
-from .capacity.member import Capacity
+from .capacity.capacity import Capacity
 from .capacity.metrics import PoolMetrics
 from .errors import BusError, Invalid
 from .monitoring.admin_port import Access, AdminPort
@@ -74,7 +74,8 @@ def parse() -> argparse.Namespace:
     add(
         "--pool",
         metavar="NAME",
-        help="share the offers with this machine's workers that give the same name or directory",
+        help="share the offers only with the workers that give the same name or directory (default: all workers of this "
+        "machine share its GPUs)",
     )
     add("--admin-listen", metavar="IP:PORT", help="serve the metrics of these limits on a loopback address")
     add("--task", action="append", default=[], metavar="NAME", help="run only this task; may be repeated")

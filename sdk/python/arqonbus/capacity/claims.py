@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
 from ..errors import Invalid
@@ -18,6 +20,9 @@ CONCURRENCY = "concurrency"
 """A worker's slots are the amount `concurrency/WORKER`."""
 FROZEN_SECONDS = 2.0
 """A process that has not looked at its waiting claim for this long is passed over."""
+
+Resource = tuple[str, str]
+"""`gpu` and a physical device, or another amount and its scope."""
 
 
 def amounts_of(given: Mapping[str, float], option: str) -> dict[str, int]:
@@ -58,63 +63,96 @@ class Claim:
     is_tentative: bool = False
     """Its queue may be empty, so it reserves nothing."""
     seen_at: float = math.inf
-    """When its process last looked at it. Infinite once that has seen it granted."""
+    """While it waits: when its process last looked at it."""
     granted_at: float | None = None
     devices: list[int] = field(default_factory=list)
+    """Indexes of `gpus`, and so of CUDA in its process."""
     lacks: list[str] = field(default_factory=list)
     is_next: bool = False
     """It waits only for calls that are about to end."""
     awaits: str = ""
     """The queue of a job for which the running call has long been waiting."""
+    is_cached: bool = False
+    """Its call has ended, but its process may still have the memory."""
+    arrived_at: float = 0.0
+    gpus: list[str] = field(default_factory=list)
+    """As in its worker's `Capacity`. The pool sets this, `scope` and `arrived_at`."""
+    scope: str = ""
 
     @property
     def slot(self) -> str | None:
         return next((name for name in self.uses if name.startswith(f"{CONCURRENCY}/")), None)
 
-    def shortages(self, held: Sequence[Claim]) -> list[str]:
-        return [name for name in self.uses if not self._fits(name, held)]
+    def is_frozen(self, now: float) -> bool:
+        return self.granted_at is None and self.seen_at + FROZEN_SECONDS < now
 
-    def _fits(self, name: str, held: Sequence[Claim]) -> bool:
+    def resources(self, *names: str) -> set[Resource]:
+        """What it competes for with these amounts, or with all that it uses."""
+        names = names or tuple(self.uses)
+        devices = {(GPU, device) for device in self.gpus} if GPU in names else set()
+        return devices | {(name, self.scope) for name in names if name != GPU}
+
+    def shortages(self, held: Sequence[Claim], reserved: AbstractSet[Resource] = frozenset()) -> list[str]:
+        return [name for name in self.uses if not self._fits(name, held, reserved)]
+
+    def _fits(self, name: str, held: Sequence[Claim], reserved: AbstractSet[Resource]) -> bool:
         if name == GPU:
-            return len(self.free_devices(held)) * UNIT >= self.uses[GPU]
-        return self.uses[name] + sum(other.uses.get(name, 0) for other in held) <= self.limits[name]
+            return len(self.free_devices(held, reserved)) * UNIT >= self.uses[GPU]
+        used = sum(other.uses.get(name, 0) for other in held if other.scope == self.scope)
+        return (name, self.scope) not in reserved and self.uses[name] + used <= self.limits[name]
 
-    def free_devices(self, held: Iterable[Claim]) -> list[int]:
+    def free_devices(self, held: Iterable[Claim], reserved: AbstractSet[Resource]) -> list[int]:
         """As many as it needs, if there are. The least used come first."""
-        loads = dict.fromkeys(range(self.limits[GPU] // UNIT), 0)
-        for other in held:
-            for device in other.devices:
-                loads[device] += min(other.uses[GPU], UNIT)
-        free = [device for device, load in loads.items() if load + min(self.uses[GPU], UNIT) <= UNIT]
-        return sorted(sorted(free, key=loads.__getitem__)[: math.ceil(self.uses[GPU] / UNIT)])
+        loads = _loads(held)
+        free = [
+            index
+            for index, device in enumerate(self.gpus)
+            if loads[device] + min(self.uses[GPU], UNIT) <= UNIT and (GPU, device) not in reserved
+        ]
+        return sorted(sorted(free, key=lambda index: loads[self.gpus[index]])[: math.ceil(self.uses[GPU] / UNIT)])
+
+    def collides(self, held: Sequence[Claim]) -> bool:
+        """Whether the granted claims, which include this one, overbook something that it uses."""
+        loads = _loads(held)
+        others = [other for other in held if other is not self]
+        return any(loads[self.gpus[index]] > UNIT for index in self.devices) or not all(
+            self._fits(name, others, frozenset()) for name in self.uses if name != GPU
+        )
+
+
+def _loads(held: Iterable[Claim]) -> Counter[str]:
+    """How much of each physical device is in use."""
+    loads: Counter[str] = Counter()
+    for claim in held:
+        for index in claim.devices:
+            loads[claim.gpus[index]] += min(claim.uses[GPU], UNIT)
+    return loads
 
 
 def assign(claims: Sequence[Claim], now: float) -> None:
     """Grants what fits. A claim that waits reserves what it needs, so that later and smaller ones cannot starve it."""
-    for claim in claims:
-        if claim.seen_at + FROZEN_SECONDS < now:
-            claim.granted_at, claim.is_next = None, False
-    claims = [claim for claim in claims if claim.seen_at + FROZEN_SECONDS >= now]
     held = [claim for claim in claims if claim.granted_at is not None]
-    reserved: set[str] = set()
+    waiting = [claim for claim in claims if claim.granted_at is None and not claim.is_frozen(now)]
+    reserved: set[Resource] = set()
     kept_slots: set[str] = set()
-    for claim in [claim for claim in claims if claim.granted_at is None]:
-        is_first = reserved.isdisjoint(claim.uses)
-        claim.lacks = sorted({*claim.shortages(held), *reserved.intersection(claim.uses)})
+    for claim in sorted(waiting, key=lambda claim: (claim.arrived_at, claim.member)):
+        claim.lacks = sorted(claim.shortages(held, reserved))
         if not claim.lacks:
             claim.granted_at = now
-            claim.devices = claim.free_devices(held) if GPU in claim.uses else []
+            claim.devices = claim.free_devices(held, reserved) if GPU in claim.uses else []
             held.append(claim)
             continue
         if claim.is_tentative:
             continue
         lasting = [other for other in held if other.granted_at is None or other.granted_at + other.short_seconds <= now]
-        claim.is_next = is_first and not claim.shortages(lasting)
-        if (slot := claim.slot) is not None and slot in claim.lacks:
+        claim.is_next = not claim.shortages(lasting, reserved)
+        slot = claim.slot
+        slots = set() if slot is None else claim.resources(slot)
+        if slot in claim.lacks:
             # Until its worker has a slot, other workers may use the rest.
-            reserved.add(slot)
+            reserved |= slots
             continue
-        reserved.update(claim.uses.keys() - {slot})
+        reserved |= claim.resources() - slots
         if slot is not None and slot not in kept_slots:
             # One waiting call of each worker keeps a slot, or it might never find both free at once.
             kept_slots.add(slot)

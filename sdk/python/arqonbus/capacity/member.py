@@ -1,58 +1,20 @@
-"""What a worker offers, and the claims of one of its processes."""
+"""The claims of one process of a worker."""
 
 from __future__ import annotations
 
 import itertools
 import os
-import tempfile
 import threading
 import weakref
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Self
-from uuid import uuid4
 
 from ..errors import Invalid, Unavailable
-from ..runtime.platform import require_unix
-from .claims import CONCURRENCY, UNIT, Claim, amounts_of, shown
-from .pool import Pool, directory_of
-
-
-@dataclass(frozen=True)
-class Capacity:
-    """The limits of one worker, in all its processes."""
-
-    limits: dict[str, int]
-    """Its offers and its slots."""
-    directory: str
-
-    @classmethod
-    @contextmanager
-    def open(cls, concurrency: int | None, offers: Mapping[str, float], pool: str | None) -> Iterator[Self]:
-        """Without a `pool`, the worker has one of its own."""
-        require_unix("a worker that shares capacity")
-        limits = amounts_of(offers, "offers")
-        if pool is not None and not limits:
-            raise Invalid("pool: workers share what they offer, and this one offers nothing", "INVALID", field="pool")
-        if concurrency is not None:
-            if type(concurrency) is not int or concurrency < 1:
-                raise Invalid(f"concurrency is {concurrency!r}, it must be 1 or more", "INVALID", field="concurrency")
-            limits[f"{CONCURRENCY}/{uuid4().hex[:16]}"] = concurrency * UNIT
-        if pool is not None:
-            yield cls(limits, str(directory_of(pool)))
-            return
-        with tempfile.TemporaryDirectory(prefix="arqonbus-pool-") as directory:
-            yield cls(limits, directory)
-
-    @property
-    def offers(self) -> dict[str, int]:
-        return {name: amount for name, amount in self.limits.items() if "/" not in name}
-
-    @property
-    def concurrency(self) -> int | None:
-        return next((amount // UNIT for name, amount in self.limits.items() if "/" in name), None)
+from .capacity import Capacity
+from .claims import UNIT, Claim, amounts_of, shown
+from .pool import Pool
 
 
 class Member:
@@ -63,24 +25,23 @@ class Member:
         self.capacity = capacity
         self._pool = Pool(Path(capacity.directory))
         if name is None:
-            name, descriptor = self._pool.join(capacity.offers)
+            name, descriptor = self._pool.join(capacity)
             weakref.finalize(self, os.close, descriptor)
         self.name = name
         members.add(self)
         self._numbers = itertools.count()
         self._own: dict[str, Claim] = {}
         self._changed = threading.Condition()
-        # Opened for writing too, so that it never reports an end.
-        self._fifo = os.open(self._pool.fifo(name), os.O_RDWR)
+        self._fifo = self._pool.open_fifo(name)
         threading.Thread(
             target=_listen, args=(self._fifo, weakref.ref(self)), name="arqonbus-pool", daemon=True
         ).start()
         weakref.finalize(self, os.write, self._fifo, b".").atexit = False
 
     @contextmanager
-    def _claims(self, *, checks_members: bool = False) -> Iterator[list[Claim]]:
+    def _claims(self) -> Iterator[list[Claim]]:
         with self._changed:
-            with self._pool.claims(self.name, checks_members=checks_members) as claims:
+            with self._pool.claims(self.name) as claims:
                 yield claims
             self._own = {claim.id: claim for claim in claims if claim.member == self.name}
             self._changed.notify_all()
@@ -96,7 +57,7 @@ class Member:
 
     def renew(self, claim_id: str, *, is_tentative: bool) -> None:
         """Keeps a waiting claim in the wait list, and removes those of dead processes."""
-        with self._claims(checks_members=True) as claims:
+        with self._claims() as claims:
             if not self._pool.fifo(self.name).exists():
                 problem = f"the pool {self._pool.directory} was deleted while in use; its devices may be overbooked"
                 raise Unavailable(problem, "UNAVAILABLE", retryable=True)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping
 
-from .claims import UNIT
-from .member import Capacity
+from .capacity import Capacity
+from .claims import GPU, UNIT, Claim
 from .pool import Pool
 
 
@@ -22,20 +22,27 @@ class PoolMetrics:
 
     def text(self) -> str:
         """In the OpenMetrics format. The names of tasks and amounts need no escaping."""
-        with self._pool.claims(checks_members=True) as claims:
+        with self._pool.claims() as claims:
             pass
         limits = self._capacity.limits
         held = [claim for claim in claims if claim.granted_at is not None]
         own = [it for it in claims if it.granted_at is None and not it.is_tentative and it.member in self._members]
         offered = {_label(name): amount / UNIT for name, amount in limits.items()}
-        used = {_label(name): sum(claim.uses.get(name, 0) for claim in held) / UNIT for name in limits}
+        used = {_label(name): sum(self._used(name, claim) for claim in held) / UNIT for name in limits}
         waiting = Counter(f'topic="{claim.topic}",{_label(name)}' for claim in own for name in claim.lacks)
         return (
             _gauge("offered", "What the worker offers", offered)
-            + _gauge("used", "What the calls of all workers of its pool use", used)
+            + _gauge("used", "What the calls of all workers of its pool use of that", used)
             + _gauge("waiting", "Processes whose next job of the topic waits for the amount", waiting)
             + "# EOF\n"
         )
+
+    def _used(self, name: str, claim: Claim) -> int:
+        """How much the claim takes of this worker's offer."""
+        amount = claim.uses.get(name, 0)
+        if name == GPU:
+            return min(amount, UNIT) * sum(claim.gpus[index] in self._capacity.gpus for index in claim.devices)
+        return amount if claim.scope == self._capacity.scope else 0
 
 
 def _label(amount: str) -> str:

@@ -12,7 +12,8 @@ from typing import Any, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, ove
 
 from .._core import Topic
 from ..bus.sync import BusClient
-from ..capacity.member import Capacity, Member, Share, share_of
+from ..capacity.capacity import Capacity
+from ..capacity.member import Member, Share, share_of
 from ..errors import Invalid
 from ..runtime.connection import Compression, Token, logger
 from ..worker.leases import labels_of

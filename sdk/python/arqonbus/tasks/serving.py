@@ -53,7 +53,7 @@ def serve(app: App, arguments: Namespace, lifetime: Lifetime, member: Member | N
         thread_count, min(math.ceil((arguments.concurrency or 0) / arguments.processes), THREAD_COUNT_MAX)
     )
     operators = app._operators(arguments.task, arguments.label, arguments.replays, thread_count, member)
-    if member is not None and arguments.pool:
+    if member is not None and (arguments.pool or member.capacity.gpus):
         logger.info("sharing %s through %s", shown(member.capacity.offers), member.capacity.directory)
     runs, threads = [], []
     with ExitStack() as signals:

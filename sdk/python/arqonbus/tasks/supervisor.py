@@ -14,7 +14,8 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from ..capacity.member import Capacity, Member
+from ..capacity.capacity import Capacity
+from ..capacity.member import Member
 from ..capacity.pool import Pool
 from ..runtime.process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, held_by_reaper, terminal_mark
 from .lifetime import BUSY, DRAINED, FINISH, IDLE, POLL_SECONDS, READY, RETIRING, SPENT, STOP
@@ -40,7 +41,7 @@ class Members:
         self.descriptors: dict[str, int] = {}
 
     def add(self) -> str:
-        name, descriptor = self.pool.join(self.capacity.offers)
+        name, descriptor = self.pool.join(self.capacity)
         self.descriptors[name] = descriptor
         return name
 

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from .. import _core
+from ..capacity import cuda
 from ..errors import BusError
 from ..runtime import threads
 from ..runtime.connection import logger
@@ -149,6 +150,7 @@ class WorkerLoop:
             executions[0].has_returned = True
             if (started := executions[0].subprocesses) is not None:
                 returned = await started.finish(returned)
+            returned = self._after_cuda_error(executions, returned)
         if isinstance(returned, list):
             return [*ends, *zip(executions, returned)]
         is_retried = subscription.attempts_max > 1 and executions[0].retries_on(returned)
@@ -159,6 +161,21 @@ class WorkerLoop:
         logger.warning("a batch of %s failed and its jobs are retried singly: %s", subscription.topic, why)
         singles += [execution.detach() for execution in executions if not execution.has_result]
         return ends + [(execution, None) for execution in executions if execution.has_result]
+
+    def _after_cuda_error(
+        self, executions: Sequence[Execution], returned: list[object] | BaseException
+    ) -> list[object] | BaseException:
+        """Ends the run if CUDA is broken. The jobs that may not have caused that are retried, as after a crash."""
+        ends = returned if isinstance(returned, list) else [returned] * len(executions)
+        claim = executions[0].claim
+        if not any(isinstance(end, Exception) for end in ends) or not (
+            broken := cuda.check(claim.devices if claim else ())
+        ):
+            return returned
+        self._run.fail(broken)
+        if broken.is_first and len(ends) == 1:
+            return ends
+        return [Retry(reason=str(broken)) if isinstance(end, Exception) else end for end in ends]
 
     async def _call(self, executions: Sequence[Execution]) -> list[object] | BaseException:
         """Returns one result per job, or what the handler raised."""

@@ -3,12 +3,15 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import count
+from pathlib import Path
 
 import pytest
 
 from arqonbus import App
+
+from .lab import Lab
 
 _numbers = count()
 
@@ -74,3 +77,23 @@ def worker_command(local_bus, tmp_path):
         with suppress(ProcessLookupError):
             os.killpg(worker.process.pid, signal.SIGKILL)
         worker.process.wait()
+
+
+@pytest.fixture(scope="session")
+def cuda_driver(tmp_path_factory):
+    """A directory with a stand-in for the CUDA driver."""
+    directory = tmp_path_factory.mktemp("cuda")
+    source = Path(__file__).with_name("libcuda.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", directory / "libcuda.so.1", source], check=True)
+    return directory
+
+
+@pytest.fixture
+def lab(local_bus, cuda_driver, tmp_path, monkeypatch):
+    """A machine with four cards that no other test has."""
+    monkeypatch.setenv("APP", f"lab{next(_numbers)}")
+    monkeypatch.setenv("DEVICES", str(tmp_path))
+    monkeypatch.setenv("LD_LIBRARY_PATH", str(cuda_driver), prepend=":")
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    with ExitStack() as stack:
+        yield Lab(local_bus, tmp_path, stack)

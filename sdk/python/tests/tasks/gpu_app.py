@@ -1,18 +1,57 @@
 """Tasks on simulated devices, which fail when they are overbooked. The tests run it in worker processes."""
 
 import asyncio
+import ctypes
 import fcntl
 import os
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 from arqonbus import App, current_job
 
 app = App(os.environ["APP"], version=os.environ.get("VERSION", "1"), namespace=True, replay_safe=True)
 HOME = Path(os.environ["DEVICES"])
+CARDS = [int(entry.removeprefix("GPU-")) for entry in os.environ.get("CUDA_VISIBLE_DEVICES", "0,1,2,3").split(",")]
+
+
+class Cuda:
+    """A stand-in for `torch.cuda`. Its cache fills the card, and after an assert every operation fails."""
+
+    def __init__(self):
+        self.cache = None
+        self.is_broken = False
+
+    def is_initialized(self):
+        return True
+
+    def synchronize(self, device=None):
+        if self.is_broken:
+            raise RuntimeError("CUDA error: device-side assert triggered")
+
+    def empty_cache(self):
+        self.synchronize()
+        if self.cache is not None:
+            self.cache.close()
+        self.cache = None
+
+    def look_up(self, index):
+        if self.cache is None:
+            cache = ExitStack()
+            assert try_lock(cache, "memory"), "out of memory"
+            self.cache = cache
+        self.is_broken |= index < 0
+        self.synchronize()
+        return os.getpid()
+
+
+cuda = Cuda()
+if "TORCH" in os.environ:
+    sys.modules["torch"] = SimpleNamespace(cuda=cuda, Tensor=type("Tensor", (), {}))
 
 
 def try_lock(stack, name):
@@ -29,7 +68,7 @@ def booked(half_count):
     """Locks halves of the call's devices."""
     with ExitStack() as stack:
         for device in current_job().devices:
-            halves = (try_lock(stack, f"{device}.{half}") for half in range(2))
+            halves = (try_lock(stack, f"{CARDS[device]}.{half}") for half in range(2))
             assert all(any(halves) for _ in range(half_count)), "out of memory"
         yield
 
@@ -102,3 +141,24 @@ def grandparent() -> list[float]:
 @app.task
 def relay() -> list[float]:
     return embed.submit(0.0).result()
+
+
+@app.task(uses={"gpu": 1}, retries=0)
+def look_up(index: int) -> int:
+    return cuda.look_up(index)
+
+
+@app.task(uses={"gpu": 1}, retries=0, batch_size=4)
+def look_up_many(index: list[int]) -> list[int]:
+    return [cuda.look_up(one) for one in index]
+
+
+@app.task(uses={"gpu": 1}, retries=0)
+def launch(error: int) -> int:
+    """Uses the driver without PyTorch. Only the errors from 700 are unrecoverable."""
+    sticky = ctypes.c_int.in_dll(ctypes.CDLL("libcuda.so.1"), "sticky_error")
+    if error >= 700:
+        sticky.value = error
+    if error or sticky.value:
+        raise RuntimeError(f"CUDA error {error or sticky.value}")
+    return os.getpid()

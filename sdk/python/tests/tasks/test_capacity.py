@@ -1,14 +1,10 @@
 """Workers share simulated devices and slots."""
 
-import fcntl
 import json
 import os
 import random
 import re
-import runpy
 import signal
-import subprocess
-import sys
 import threading
 from contextlib import ExitStack
 from itertools import count
@@ -23,49 +19,7 @@ from arqonbus.runtime.process_tree import _processes
 
 from .releasing import TIMEOUT, Deployment, wait_until
 
-SOURCE = Path(__file__).with_name("gpu_app.py")
 _numbers = count()
-
-
-class Lab:
-    def __init__(self, local, home, stack):
-        self.local = local
-        self.home = home
-        self.stack = stack
-        self.app = runpy.run_path(str(SOURCE))["app"]
-        self.app.bus = stack.enter_context(local.connect())
-        self.logs = []
-
-    def __getattr__(self, name):
-        return self.app.tasks[f"{self.app.name}.{name}"]
-
-    def spawn(self, *flags, version="1"):
-        self.logs.append(log := self.home / f"{len(self.logs)}.log")
-        command = [sys.executable, "-m", "arqonbus", "worker", str(SOURCE), "--drain=0", *flags]
-        with log.open("w") as output:
-            environment = os.environ | self.local.environment | {"VERSION": version}
-            worker = self.stack.enter_context(subprocess.Popen(command, env=environment, stderr=output))
-        self.stack.callback(worker.terminate)
-        return worker
-
-    def start(self, *flags, version="1"):
-        worker = self.spawn(*flags, version=version)
-        wait_until(lambda: " running " in self.logs[-1].read_text() or worker.poll() is not None)
-        assert worker.poll() is None, self.logs[-1].read_text()
-        return worker
-
-    def occupy(self, name, task="hold"):
-        job = getattr(self, task).submit(name)
-        wait_until(lambda: (self.home / name).exists() and (self.home / name).read_text())
-        return job
-
-
-@pytest.fixture
-def lab(local_bus, tmp_path, monkeypatch):
-    monkeypatch.setenv("APP", f"lab{next(_numbers)}")
-    monkeypatch.setenv("DEVICES", str(tmp_path))
-    with ExitStack() as stack:
-        yield Lab(local_bus, tmp_path, stack)
 
 
 def run(tasks, job_count):
@@ -108,11 +62,11 @@ def test_a_busy_worker_leaves_jobs_to_others_and_says_what_they_wait_for(lab):
         return {it["operator_id"]: it["waits_for"] for it in operators if it["live"] and it["waits_for"]}
 
     wait_until(lambda: listed().get(lab.embed.name) == "gpu")
+    wait_until(lambda: f"{lab.embed.name}@1 waits for gpu" in lab.local.run("job", "show", waiting.reference))
     lab.plain.submit(0.0).result(TIMEOUT)
     # Another machine, with devices of its own.
     (lab.home / "other").mkdir()
-    os.environ["DEVICES"] = str(lab.home / "other")
-    lab.start("--offer=gpu=1")
+    lab.start("--offer=gpu=1", DEVICES=str(lab.home / "other"))
     for job in [waiting, *(lab.embed.submit(0.0) for _ in range(5))]:
         job.result(TIMEOUT)
     wait_until(lambda: lab.embed.name not in listed())
@@ -155,11 +109,9 @@ def test_an_empty_queue_and_a_frozen_worker_reserve_nothing(lab):
     large = lab.train.submit(0.0)
     wait_until(lambda: "wait for gpu" in lab.logs[1].read_text())
     frozen = [pid for pid, status in _processes().items() if status.parent == supervisor.pid]
-    with open(lab.home / "pool/lock") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        for pid in frozen:
-            os.kill(pid, signal.SIGSTOP)
-            wait_until(lambda pid=pid: all(") T " in it.read_text() for it in Path(f"/proc/{pid}").glob("task/*/stat")))
+    for pid in frozen:
+        os.kill(pid, signal.SIGSTOP)
+        wait_until(lambda pid=pid: all(") T " in it.read_text() for it in Path(f"/proc/{pid}").glob("task/*/stat")))
     try:
         run([lab.embed], 3)
         (lab.home / "first").unlink()
@@ -177,11 +129,10 @@ def test_an_indirect_wait_for_a_device_is_reported(lab):
 
 
 def test_a_worker_that_cannot_work_says_why_at_its_start(lab):
-    lab.start("--offer=gpu=1", f"--pool={lab.home}/pool")
     for flags, reason in [
         ((), "embed uses gpu=1, but this worker offers gpu=0"),
         (("--offer=gpu=1.5",), "offers: gpu is 1.5"),
-        (("--offer=gpu=2", f"--pool={lab.home}/pool"), "offers gpu=1; all must agree"),
+        (("--offer=gpu=5",), "gpu is 5, but CUDA shows this worker 4"),
         (("--concurrency=0",), "concurrency is 0"),
     ]:
         assert lab.spawn(*flags).wait(TIMEOUT) != 0
@@ -250,7 +201,7 @@ def test_claims_never_overbook_and_none_starves(seed):
     for step in range(300):
         while len(claims) < 8:
             uses = choose(kinds) | {f"concurrency/{choose('ab')}": UNIT}
-            claims.append(Claim(str(step), "", "", uses, limits, 0.0))
+            claims.append(Claim(str(step), "", "", uses, limits, 0.0, gpus=["a", "b"]))
         assign(claims, step)
         held = [claim for claim in claims if claim.granted_at is not None]
         assert all(sum(claim.uses.get(name, 0) for claim in held) <= limit for name, limit in limits.items())
