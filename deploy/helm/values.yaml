@@ -99,12 +99,16 @@ operators: {}
 #    secret: ""                   # with token; default: RELEASE-operator-NAME-VERSION
 #    tlsSecret: ""                # only for a ServiceMonitor, which also needs admin.token in the secret
 #    config: {jobs_topic: genesis.jobs, url: "http://127.0.0.1:3000/distill"}
-#    worker:                      # a shim's service, as a sidecar; takes image, args, env and resources
+#    worker:                      # a shim's service, as a sidecar; takes image, args, env, resources and volumeMounts
 #      image: {repository: registry.example/genesis-engine, tag: 1.0.0}
 #    image: {}                    # required for daemon and custom
 #    args: []                     # only for custom; `config` is in /etc/arqonbus/config.toml
 #    env: []
 #    resources: {}
+#    runtimeClassName: nvidia     # default: none
+#    volumes: []                  # the names config and tmp are taken
+#    volumeMounts: []
+#    strategy: {}                 # default: a new pod starts first; with a device such as a GPU, an old one stops first
 #    egress: []
 #    terminationGracePeriodSeconds: 150   # must exceed drain_ms, plus 30 s for a silence hook
 #    autoscaling:                 # a KEDA ScaledObject, instead of replicas

@@ -10,6 +10,7 @@ from kube.sandbox import CHART, DIGEST, documents
 from namespaces import run
 
 SHIM = {"kind": "http", "version": "1", "config": {"url": "http://127.0.0.1:3000"}}
+SIDECAR = {"image": {"repository": "engine", "tag": "1"}}
 PRODUCTION = {"stage": "production", "image": {"digest": DIGEST}}
 CONSOLE_URL = "https://ops.example.com/arqon"
 KAFKA = {"kafka": {"enabled": True}, "networkPolicy": {"kafka": [{"podSelector": {"matchLabels": {"app": "shop"}}}]}}
@@ -42,6 +43,7 @@ def test_chart_passes_lint():
         ({"nodes": {"config": {"dev": True}}}, "nodes.config.dev is set by the chart; remove it"),
         ({"operators": {"shim": {**SHIM, "version": 1.10}}}, "/operators/shim/version"),
         ({"operators": {"own": {"kind": "custom", "version": "1"}}}, "'image'"),
+        ({"operators": {"shim": {**SHIM, "volumes": [{"name": "tmp"}]}}}, "/operators/shim/volumes/0/name"),
         ({"networkPolicy": {"administration": [{}]}}, "/networkPolicy/administration/0"),
         ({"console": {"url": "http://ops.example.com"}}, "/console/url"),
         ({"console": {"enabled": True}, "networkPolicy": {"console": [{"podSelector": {}}]}}, "set an https:// URL"),
@@ -149,6 +151,28 @@ def test_the_kafka_port_is_optional_and_admits_only_its_own_peers():
     rules = rendered["NetworkPolicy", "arqonbus-node"]["spec"]["ingress"]
     peers = KAFKA["networkPolicy"]["kafka"]
     assert [rule for rule in rules if {"port": 9092} in rule["ports"]] == [{"from": peers, "ports": [{"port": 9092}]}]
+
+
+def test_a_worker_with_a_device_stops_before_its_replacement_starts():
+    def strategy(**values):
+        return render({"operators": {"a": SHIM | values}})["Deployment", "arqonbus-operator-a"]["spec"]["strategy"]
+
+    gpu = {"resources": {"limits": {"nvidia.com/gpu": 1}}}
+    for values in gpu, {"worker": SIDECAR | gpu}:
+        assert strategy(**values)["rollingUpdate"] == {"maxUnavailable": 1, "maxSurge": 0}
+    for values in {}, {"resources": {"limits": {"cpu": 1, "nvidia.com/gpu": 0}}}:
+        assert strategy(**values)["rollingUpdate"] == {"maxUnavailable": 0, "maxSurge": 1}
+    assert strategy(**gpu, strategy={"type": "Recreate"}) == {"type": "Recreate"}
+
+
+def test_a_worker_gets_its_runtime_class_and_volumes():
+    volume = {"name": "models", "persistentVolumeClaim": {"claimName": "models"}}
+    mounts = {"volumeMounts": [{"name": "models", "mountPath": "/models"}]}
+    values = SHIM | mounts | {"runtimeClassName": "nvidia", "volumes": [volume], "worker": SIDECAR | mounts}
+    pod = render({"operators": {"a": values}})["Deployment", "arqonbus-operator-a"]["spec"]["template"]["spec"]
+    assert (pod["runtimeClassName"], pod["volumes"][2:]) == ("nvidia", [volume])
+    for container in pod["containers"] + pod["initContainers"]:
+        assert container["volumeMounts"][-1:] == mounts["volumeMounts"]
 
 
 def test_ipv6_applies_to_every_port():

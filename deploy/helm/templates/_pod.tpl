@@ -1,4 +1,4 @@
-{{/* The start of a pod template, up to its containers. Every pod meets the restricted Pod Security Standard. */}}
+{{/* The start of a pod template, up to its containers. The chart's part of it meets the restricted Pod Security Standard. */}}
 {{- define "arqonbus.pod" -}}
 metadata:
   labels: {{- include "arqonbus.selector" . | nindent 4 }}
@@ -23,7 +23,7 @@ spec:
   {{- with .root.Values.imagePullSecrets }}
   imagePullSecrets: {{- toYaml . | nindent 4 }}
   {{- end }}
-  {{- with pick .values "nodeSelector" "tolerations" "priorityClassName" }}{{ toYaml . | nindent 2 }}{{ end }}
+  {{- with pick .values "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" }}{{ toYaml . | nindent 2 }}{{ end }}
   topologySpreadConstraints:
     {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
     - topologyKey: {{ . }}
@@ -65,6 +65,7 @@ spec:
     - name: tmp
       emptyDir: {sizeLimit: 1Gi}
     {{- end }}
+    {{- with .values.volumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}
 
 {{/* Takes the values of a container. */}}

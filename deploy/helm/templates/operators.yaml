@@ -14,6 +14,15 @@
 {{- if and $hasHook (ge (sub (dateModify (nospace $drain) $epoch | unixEpoch | int64) (unixEpoch $epoch | int64)) (sub $grace 30)) }}
   {{- fail (printf "%s needs %s to drain and 30 s for its silence hook, but the pod is killed after %d s; raise %s.terminationGracePeriodSeconds" $key $drain $grace $key) }}
 {{- end }}
+{{- /* A new pod cannot start beside the old one while that has the only device, such as nvidia.com/gpu. */}}
+{{- $update := dict "maxUnavailable" 0 "maxSurge" 1 }}
+{{- range list .values (.values.worker | default dict) }}
+  {{- range $resource, $amount := (.resources).limits }}
+    {{- if and (contains "/" $resource) (ne (toString $amount) "0") }}
+      {{- $update = dict "maxUnavailable" 1 "maxSurge" 0 }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- with .values.image }}{{ $image = dict "root" $.root "image" . "key" (print $key ".image") }}{{ end -}}
 ---
 apiVersion: apps/v1
@@ -28,9 +37,7 @@ spec:
   {{- end }}
   # An unapproved version is ready until its first poll is refused. It must not replace an approved one meanwhile.
   minReadySeconds: 15
-  strategy:
-    type: RollingUpdate
-    rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+  strategy: {{- .values.strategy | default (dict "type" "RollingUpdate" "rollingUpdate" $update) | toYaml | nindent 4 }}
   selector:
     matchLabels: {{- include "arqonbus.selector" . | nindent 6 }}
   template:
@@ -45,6 +52,7 @@ spec:
           {{- with pick . "args" "env" }}{{ toYaml . | nindent 10 }}{{ end }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- with .volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- include "arqonbus.container" . | nindent 10 }}
       {{- end }}
       containers:
@@ -65,6 +73,7 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/arqonbus, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- with .values.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- include "arqonbus.container" .values | nindent 10 }}
           {{- if .hasAdmin }}
           ports:
