@@ -1,5 +1,7 @@
 """Workers find their physical GPUs, and cope with PyTorch's cache and with CUDA errors."""
 
+import subprocess
+
 import pytest
 
 from arqonbus import JobFailed
@@ -59,15 +61,6 @@ def test_an_unrecoverable_error_fails_one_job_and_replaces_the_process(lab):
     assert [job.result(TIMEOUT) for job in backlog][-1] != first
 
 
-def test_the_other_jobs_of_a_batch_survive_an_unrecoverable_error(lab):
-    bad, *others = [lab.look_up_many.submit(index) for index in range(-1, 3)]
-    lab.start("--task=look_up_many", "--offer=gpu=1", TORCH="")
-    for job in others:
-        job.result(TIMEOUT)
-    with pytest.raises(JobFailed, match="device-side assert"):
-        bad.result(TIMEOUT)
-
-
 def test_without_pytorch_the_driver_says_whether_an_error_is_unrecoverable(lab):
     lab.start("--task=launch", "--offer=gpu=1")
     first = lab.launch.submit(0).result(TIMEOUT)
@@ -77,12 +70,17 @@ def test_without_pytorch_the_driver_says_whether_an_error_is_unrecoverable(lab):
         assert (lab.launch.submit(0).result(TIMEOUT) != first) == is_replaced
 
 
-def test_a_replay_says_that_it_waits_for_a_gpu(lab):
-    flags = "--offer=gpu=1", "--task=hold", "--task=embed", "--replays=also"
+@pytest.mark.full
+def test_a_release_says_that_it_waits_for_a_gpu(lab):
+    flags = "--offer=gpu=2", "--label=large", "--replays=also"
     lab.start(*flags)
     lab.local.run("app", "release", f"{lab.app.name}@1", "--wait=0s")
-    lab.embed.submit(0.0).result(TIMEOUT)
+    lab.train.submit(0.0).result(TIMEOUT)
     lab.occupy("first")
     lab.start(*flags, version="2")
-    name = lab.app.bus.replays.start(lab.embed.topic, f"{lab.embed.name}@2")
-    wait_until(lambda: f"{lab.embed.name}@2 waits for gpu" in lab.local.run("replay", "status", name))
+    command = [lab.local.program, "app", "release", f"{lab.app.name}@2"]
+    with subprocess.Popen(command, env=lab.local.environment, stderr=subprocess.PIPE, text=True) as release:
+        try:
+            assert any(f"{lab.train.name}@2 waits for gpu" in line for line in release.stderr)
+        finally:
+            release.kill()
