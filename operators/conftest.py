@@ -24,6 +24,13 @@ def pytest_runtest_setup(item):
 
 
 @pytest.fixture
+def bus(local_bus):
+    """Unlike that of `arqonbus.testing`, it deletes nothing afterwards. These tests use new names, which is faster."""
+    with local_bus.connect() as client:
+        yield client
+
+
+@pytest.fixture
 def programs():
     """The directory of the built binaries."""
     return Path(os.environ["ARQON_PROGRAM"]).resolve().parent

@@ -179,6 +179,10 @@ class LocalBus:
             logging.getLogger("arqonbus").warning("the local bus reported: %s", errors)
 
     @property
+    def _is_running(self) -> bool:
+        return self in _running
+
+    @property
     def _pidfds(self) -> list[int]:
         """For tests. Only on Linux."""
         return [os.pidfd_open(pid) for pid in self.info["pids"]]

@@ -20,6 +20,7 @@ from typing import Any, Literal
 
 import pytest
 
+from .admin.operations import Admin
 from .bus.sync import BusClient
 from .errors import BusError, Invalid
 from .local import EXIT_TIMEOUT, LocalBus
@@ -39,9 +40,39 @@ def local_bus() -> Iterator[LocalBus]:
 
 @pytest.fixture
 def bus(local_bus: LocalBus) -> Iterator[BusClient]:
-    """A client of `local_bus`, which is closed after the test."""
-    with local_bus.connect() as client:
+    """A client of `local_bus`. After the test it is closed, and the topics and circuits of the test are deleted.
+
+    With a queue go its jobs, job ids and schedules. What existed before, as from a fixture of wider scope, stays.
+    """
+    with _restored_afterwards(local_bus), local_bus.connect() as client:
         yield client
+
+
+@contextmanager
+def _restored_afterwards(local: LocalBus) -> Iterator[None]:
+    with local.connect() as client:
+        earlier_topics, earlier_circuits = _contents(Admin(client._connection, None))
+    yield
+    # A test of failures may leave it stopped, or restart it on other ports.
+    if not local._is_running:
+        return
+    with local.connect() as client:
+        admin = Admin(client._connection, None)
+        topics, circuits = _contents(admin)
+        for name in circuits - earlier_circuits:
+            admin.run("delete_circuit", name=name)
+        # A queue needs its results and dead letters, and all of them need their artifacts.
+        for topic in sorted(topics, key=lambda topic: (topic["has_artifacts"], topic["class"] != "jobs")):
+            if topic not in earlier_topics:
+                try:
+                    admin.run("delete_topic", name=topic["name"])
+                except BusError as problem:
+                    logging.getLogger("arqonbus").warning("%s stays after this test: %s", topic["name"], problem)
+
+
+def _contents(admin: Admin) -> tuple[list[dict[str, Any]], set[str]]:
+    """The topics, and the names of the circuits."""
+    return admin.run("list_topics"), {circuit["circuit"] for circuit in admin.run("list_circuits")["circuits"]}
 
 
 @dataclass(frozen=True)

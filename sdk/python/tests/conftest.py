@@ -33,6 +33,13 @@ def local_bus() -> Iterator[LocalBus]:
         yield local
 
 
+@pytest.fixture
+def bus(local_bus: LocalBus) -> Iterator[BusClient]:
+    """Unlike that of `arqonbus.testing`, it deletes nothing afterwards. These tests use new names, which is faster."""
+    with local_bus.connect() as client:
+        yield client
+
+
 @pytest.fixture(scope="session")
 def mypy_cache(tmp_path_factory: pytest.TempPathFactory) -> str:
     """Shared, so that mypy analyses the SDK and its dependencies once."""

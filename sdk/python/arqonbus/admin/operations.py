@@ -14,7 +14,7 @@ from ..runtime.connection import Connection, logger, target_of
 from ..runtime.effects import require_effects
 
 TICK_SECONDS = 0.25
-READS = {"list_circuits", "describe_circuit", "replay_status", "diff", "canary", "live_workers"}
+READS = {"list_circuits", "describe_circuit", "replay_status", "diff", "canary", "live_workers", "list_topics"}
 """The operations that a replayed job may run."""
 
 
