@@ -7,7 +7,7 @@
 //! | `work` | leasing and acknowledging jobs, compared with a nats-py pull consumer |
 //! | `handler` | an operator's CPU time per job with a trivial handler |
 //! | `map` | `bus.map` of trivial jobs, with a Python operator in another process, compared with `batches` |
-//! | `task` | the same jobs as a typed task with `python -m arqonbus worker`, compared with `map` |
+//! | `task` | the same jobs as a typed task with `python -m arqonbus worker`, compared with `map`, and as an `async` task |
 //! | `history` | writing the history of finished jobs to a Parquet file, which needs pyarrow |
 //!
 //! The cases of [`scenarios`] run only when they are named.
@@ -236,6 +236,7 @@ impl Bench<'_> {
     async fn task(&mut self) -> Result<(), String> {
         let mut own = Vec::new();
         let mut others = Vec::new();
+        let mut awaited = Vec::new();
         for round in 0..self.args.rounds {
             for is_own in [round % 2 == 0, round % 2 == 1] {
                 match is_own {
@@ -243,8 +244,10 @@ impl Bench<'_> {
                     false => others.push(self.python_figures::<3>("map", self.args.rounds + round).await?[0]),
                 }
             }
+            awaited.push(self.python("async-task", round).await?);
         }
         self.compare("task", "plain handler", None, &own, &others);
+        self.compare("async task", "plain task", None, &awaited, &own);
         Ok(())
     }
 
@@ -275,7 +278,7 @@ impl Bench<'_> {
     /// Runs one case of the Python script and returns the numbers that it prints.
     async fn python_figures<const N: usize>(&self, case: &str, round: u32) -> Result<[f64; N], String> {
         let topic = match case {
-            "work" | "handler" | "map" | "task" | "history" => format!("{case}{round}.jobs"),
+            "work" | "handler" | "map" | "task" | "async-task" | "history" => format!("{case}{round}.jobs"),
             "batches" | "send" => format!("{case}{round}.events"),
             _ => format!("{case}{round}"),
         };

@@ -134,15 +134,15 @@ from arqonbus import App
 app = App()
 
 @app.task(name={name!r})
-def double(x: int) -> dict[str, int]:
+{keyword} double(x: int) -> dict[str, int]:
     return dict(y=2 * x)
 """
 
 
-def task(count: int, topic: str) -> float:
+def task(count: int, topic: str, keyword: str = "def") -> float:
     name = topic.removesuffix(".jobs")
     module = Path(__file__).with_name(f"{name}.py")
-    module.write_text(TASKS.format(name=name))
+    module.write_text(TASKS.format(name=name, keyword=keyword))
     double = importlib.import_module(name).double
     with subprocess.Popen([sys.executable, "-m", "arqonbus", "worker", module]) as worker:
         try:
@@ -217,6 +217,7 @@ CASES = {
     "handler": handler,
     "map": sweep,
     "task": task,
+    "async-task": lambda count, topic: task(count, topic, "async def"),
     "history": history,
     "doubler": doubler,
     "nats-send": lambda count, name: asyncio.run(nats_send(count, name)),
