@@ -43,8 +43,8 @@ class Mailbox:
 
     def __new__(cls) -> Mailbox: ...
     def fileno(self) -> int: ...
-    def ready(self, timeout: float | None = None) -> Pending[bool | None]:
-        """For one waiting thread: `True` once there are outcomes, or `None` after `timeout` seconds."""
+    def ready(self, timeout: float | None = None, linger: float = 0.0) -> Pending[bool | None]:
+        """For one thread: `True` once there are outcomes and `linger` seconds have passed, or `None` after `timeout`."""
     def take(self) -> list[tuple[int, Outcome]]: ...
     def cancel(self, number: int) -> None:
         """Cancels an unfinished operation."""

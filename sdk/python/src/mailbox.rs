@@ -10,11 +10,11 @@ use antidote::Mutex;
 use arqon_sdk::Error;
 use futures_util::FutureExt;
 use pyo3::prelude::*;
-use tokio::{sync::Notify, task::AbortHandle};
+use tokio::{sync::Notify, task::AbortHandle, time::sleep};
 
 use crate::{
     error,
-    pending::{Pending, ToPython, Work},
+    pending::{Pending, ToPython, Work, seconds_of},
     process::{Process, ProcessLocal},
     wakeup::{self, Socket},
 };
@@ -109,10 +109,14 @@ impl Mailbox {
         wakeup::fileno(&self.wakeup_reader)
     }
 
-    #[pyo3(signature = (timeout = None))]
-    fn ready(&self, timeout: Option<f64>) -> PyResult<Pending> {
+    #[pyo3(signature = (timeout = None, linger = 0.0))]
+    fn ready(&self, timeout: Option<f64>, linger: f64) -> PyResult<Pending> {
+        let linger = seconds_of("linger", linger)?;
         let shared = self.shared.get()?.clone();
         Pending::ready(timeout, async move {
+            if !linger.is_zero() {
+                sleep(linger).await;
+            }
             while shared.is_empty() {
                 shared.filled.notified().await;
             }

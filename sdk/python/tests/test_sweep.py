@@ -370,3 +370,11 @@ def test_sweeps_in_an_event_loop(local_bus: LocalBus, bus: BusClient, jobs: str)
             assert {str(row["error"])[:9] for row in await waiting.rows()} == {"CANCELLED"}
 
     asyncio.run(main())
+
+
+def test_the_warning_for_a_refused_job_names_it(
+    local_bus: LocalBus, jobs: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with local_bus.connect() as bus:
+        bus.map(jobs, [{"text": "a"}, {"text": "b" * (2 << 20)}, {"text": "c"}], under_way=1)
+    assert "were refused: item 1: payload has" in caplog.text

@@ -441,6 +441,8 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         long as the queue retains them. At most `under_way` jobs are in flight. `progress` is `True` for a progress line
         on the terminal, `False`, or `tqdm`.
 
+        Parameter sets are read only as they are submitted, so an invalid one fails just its own point.
+
         The rest of a sweep with a length is submitted when the client is closed, the program exits or the calling
         handler returns, unless an exception causes that.
 

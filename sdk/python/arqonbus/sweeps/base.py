@@ -114,6 +114,11 @@ def check_queue(topic: _core.Topic) -> _core.Topic:
     return topic
 
 
+def of_item(index: int, problem: Invalid, consequence: str = "") -> Invalid:
+    """The same error, naming the input that has caused it."""
+    return type(problem)(f"item {index}: {problem}{consequence}", problem.code, field=problem.field)
+
+
 def named(name: str) -> JobFilter:
     """Selects the jobs of a sweep. Brokers have an index for a filter of exactly this form."""
     header = f'"{SWEEP_HEADER}"'
@@ -302,7 +307,10 @@ class SweepBase(ABC):
         except Invalid as problem:
             self._end(job, None, problem)
             return
-        await self._on_end(job, ended, version, earlier_run)
+        if earlier_run or self._awaits_version or isinstance(ended, str) or ended.job_error is not None:
+            await self._on_end(job, ended, version, earlier_run)
+        else:
+            self._end(job, ended, None, version)
 
     async def _on_end(
         self, job: SweepJob, ended: _core.Event | str, version: str | None, earlier_run: tuple[int, int] | None
@@ -627,7 +635,7 @@ class SweepBase(ABC):
     async def _submit_rest(self) -> Invalid | None:
         """Returns once every job is stored, and so are the retries of points that failed in an earlier sweep.
 
-        An invalid job fails only its own point. Returns the error of one, if there are any.
+        An invalid job fails only its own point. Returns the error of one with its index, if there are any.
         """
         await self._confirm()
         while self._parameters is not None:
@@ -640,8 +648,15 @@ class SweepBase(ABC):
                 while not job.has_outcome:
                     await self._advance()
         refusal = await self._confirm()
-        refusals = (point.error for point in self._arrived if isinstance(point.error, Invalid))
-        return next(refusals, refusal)
+        # Only its outcome says which job the bus has refused.
+        checked_count = 0
+        while True:
+            for point in self._arrived[checked_count:]:
+                if isinstance(point.error, Invalid):
+                    return of_item(point.number, point.error)
+            checked_count = len(self._arrived)
+            if refusal is None or not await self._advance():
+                return refusal
 
     async def _confirm(self) -> Invalid | None:
         try:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import selectors
 from collections.abc import AsyncIterator, Callable, Iterator
 from types import TracebackType
 from typing import Any, Self
@@ -18,15 +17,11 @@ from ..runtime.signals import DeferredInterrupts
 from ..runtime.waiting import run_blocking
 from ..runtime.wakeup import watch
 from ..values import tables
-from .base import SweepBase
+from .base import LINGER_COUNT_MIN, SweepBase
 from .point import SweepPoint
 
-
-def _selector_for(mailbox: _core.Mailbox) -> selectors.BaseSelector:
-    # Windows has no `poll`, and Ctrl-C does not interrupt its `select`.
-    selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
-    selector.register(mailbox.fileno(), selectors.EVENT_READ)
-    return selector
+LINGER_SECONDS = 0.01
+"""How long results collect while many jobs are open. Waking up costs as much as handling dozens of results."""
 
 
 class Sweep(SweepBase):
@@ -41,12 +36,12 @@ class Sweep(SweepBase):
         return DeferredInterrupts()
 
     async def _wait_readable(self, mailbox: _core.Mailbox) -> None:
-        selector = _selector_for(mailbox)
+        # Only if no job has to wait for these results to be submitted.
+        lingers = mailbox is self._mailbox and self._parameters is None and len(self._waiting) >= LINGER_COUNT_MIN
         with waits.for_job(self.topic), self._interrupts.allowed():
-            if not selector.select(QUIET_SECONDS):
+            if not mailbox.ready(QUIET_SECONDS, LINGER_SECONDS * lingers).wait():
                 self._line.draw()
-                while not selector.select(QUIET_SECONDS):
-                    pass
+                mailbox.ready().wait()
 
     async def _advance(self) -> bool:
         with self._interrupts.allowed():
@@ -104,7 +99,7 @@ class AsyncSweep(SweepBase):
             loop = asyncio.get_running_loop()
         except RuntimeError:
             # The program is exiting.
-            _selector_for(mailbox).select()
+            mailbox.ready().wait()
             return
         readable = asyncio.Event()
         stop_watching = watch(loop, mailbox.fileno(), readable.set)

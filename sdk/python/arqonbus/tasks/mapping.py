@@ -15,7 +15,7 @@ from ..errors import BusError, Invalid, NotFound
 from ..runtime.connection import logger
 from ..runtime.effects import require_effects
 from ..runtime.waiting import run_blocking
-from ..sweeps.base import ANY_VERSION, CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob, named
+from ..sweeps.base import ANY_VERSION, CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob, named, of_item
 from ..sweeps.point import SweepPoint
 from ..sweeps.sweep import Sweep
 from ..values import tables
@@ -38,11 +38,25 @@ class EagerSweep(Sweep):
 
     name: str
     calls: Sequence[Call[Any]]
+    _checked: Sequence[_core.NewEvent] = ()
+    """The jobs without an id, while they are being submitted."""
+
+    def check_limits(self, producer: _core.Producer) -> None:
+        """Raises `Invalid` for the first call that the producer would refuse."""
+        events = [self._new_event(number, {}) for number in range(len(self.calls))]
+        if invalid := producer.first_invalid(events).wait():
+            try:
+                invalid[1].get()
+            except Invalid as problem:
+                raise refusal_of(invalid[0], problem) from None
+        self._checked = events
 
     def _event(self, job: SweepJob, options: JobOptions) -> _core.NewEvent:
-        call = self.calls[job.number]
-        own, point = call.task._job_options, f"{job.number}/{len(self.calls)}"
-        headers = {SWEEP_HEADER: self.name, POINT_HEADER: point}
+        return self._checked[job.number] if self._checked and not options else self._new_event(job.number, options)
+
+    def _new_event(self, number: int, options: JobOptions) -> _core.NewEvent:
+        call = self.calls[number]
+        own, headers = call.task._job_options, {SWEEP_HEADER: self.name, POINT_HEADER: f"{number}/{len(self.calls)}"}
         if not own and not options:
             return _core.NewEvent(call.payload, headers=headers)
         headers = {**own.get("headers", {}), **options.get("headers", {}), **headers}
@@ -121,6 +135,10 @@ class TaskMap(Generic[R_co]):
         return f"TaskMap({self.name!r}, {len(self)} jobs)"
 
 
+def refusal_of(index: int, problem: Invalid) -> Invalid:
+    return of_item(index, problem, "; nothing was submitted")
+
+
 def _current_version(task: Task[..., Any, Any]) -> str:
     """The version whose stored results a named map reuses."""
     # Running the jobs again would repeat their effects.
@@ -146,13 +164,14 @@ def submit(
         name, may_exist = origin.next_id(task.topic), origin.is_repeated
     for option in {option for call in calls for option in call.task._job_options} & {"job_id", "event_id"}:
         raise Invalid(f"{option} identifies a single job; give the map a name instead", "INVALID", field=option)
-    arguments = [call.arguments for call in calls]
-    sweep = EagerSweep(bus, bus._producer(queue.name), queue, arguments, name, version, 1, progress, False, {})
+    producer, arguments = bus._producer(queue.name), [call.arguments for call in calls]
+    sweep = EagerSweep(bus, producer, queue, arguments, name, version, 1, progress, False, {})
     sweep.name, sweep.calls = name or f"{task.name}-{uuid4().hex[:12]}", calls
     sweep._may_repeat_effects = is_version_named
     # The app may have a later definition of this task.
     known = [*task.app.tasks.values(), task]
     sweep._safety = {it.topic: it._options.get("replay_safe") for it in known}
+    sweep.check_limits(producer)
     if may_exist:
         run_blocking(sweep._list_earlier_jobs())
     try:
@@ -164,6 +183,7 @@ def submit(
         )
         raise
     finally:
+        sweep._checked = ()
         sweep._line.clear()
     return sweep
 

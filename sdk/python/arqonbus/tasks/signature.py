@@ -268,8 +268,7 @@ class Signature:
         return _core.NewEvent(payload, outcome="succeeded")
 
     def decode_result(self, result: _core.Event) -> Any:
-        headers = result.headers
-        if arrays.DTYPE_HEADER not in headers and codec.CONTENT_HEADER not in headers:
+        if result._header(arrays.DTYPE_HEADER) is None and result._header(codec.CONTENT_HEADER) is None:
             try:
                 return self._result.read(result.payload)
             except (json.JSONDecodeError, UnicodeDecodeError):

@@ -136,9 +136,7 @@ class Task(Generic[P, R_co, Direct_co]):
             for call in self._calls(items, more):
                 calls.append(call)  # noqa: PERF402 - an error reports the count
         except Invalid as problem:
-            raise Invalid(
-                f"item {len(calls)}: {problem}; nothing was submitted", "INVALID", field=problem.field
-            ) from None
+            raise mapping.refusal_of(len(calls), problem) from None
         index = getattr(items, "index", None) if tables.is_pandas(items) else None
         if (caller := side_calls.caller_of(self.app.bus)) and caller.captures:
             sweep = cast(mapping.EagerSweep, side_calls.Captured(caller, self.topic))

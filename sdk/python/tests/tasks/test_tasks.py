@@ -207,3 +207,18 @@ def test_a_repeated_map_runs_what_is_new_failed_or_of_another_version(app):
     app.task(square, version="2", replay_safe=False).map(range(4), name="run").results()
     assert len(ran) == 5
     assert (second.map(range(4), name="run").results(), len(ran)) == ([0, 1, 4, 9], 9)
+
+
+@pytest.mark.parametrize("name", [None, "texts"])
+def test_a_map_with_an_item_past_a_limit_submits_nothing(app, bus, local_bus, name):
+    @app.task
+    def size(text: str) -> int:
+        return len(text)
+
+    long_key = size.options(key="k" * 5_000).call("a")
+    with pytest.raises(Invalid, match=r"item 1: key .*; nothing was submitted"):
+        size.map(["a", long_key, "b"], name=name)
+    local_bus.run("queue", "set", size.topic, "--no-large-payloads")
+    with pytest.raises(Invalid, match=r"item 2: payload has \d+ bytes.*; nothing was submitted"):
+        size.map(iter(["a", "b", "c" * (2 << 20), "d"]), name=name)
+    assert list(bus.list_jobs(size.topic)) == []
