@@ -47,8 +47,9 @@ class ClaimFile:
                 return self._content
             with suppress(ValueError):
                 if int(line[:8], 16) == zlib.crc32(line[8:]):
-                    self._content, self._line = json.loads(line[8:]), line
-                    return self._content
+                    content: dict[str, Any] = json.loads(line[8:])
+                    self._content, self._line = content, line
+                    return content
         raise OSError("a worker's claims are incomplete")
 
     def write(self, content: dict[str, Any]) -> bool:

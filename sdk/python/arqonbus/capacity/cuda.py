@@ -91,7 +91,8 @@ def check(devices: Sequence[int]) -> Broken | None:
 def _is_broken(devices: Sequence[int]) -> bool:
     if (module := _torch_cuda()) is not None:
         # An error that CUDA recovers from is reported only once.
-        return any(_fails(module, device) and _fails(module, device) for device in devices or [None])
+        probed: Sequence[int | None] = devices or (None,)
+        return any(_fails(module, device) and _fails(module, device) for device in probed)
     # Other frameworks, such as CuPy, JAX or ONNX Runtime, leave their context current in the thread.
     try:
         driver = ctypes.CDLL("libcuda.so.1", os.RTLD_NOLOAD)

@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from ..capacity import cuda
 from ..capacity.claims import shown
 from ..capacity.member import Member
 from ..errors import Invalid
@@ -55,6 +56,8 @@ def serve(app: App, arguments: Namespace, lifetime: Lifetime, member: Member | N
     operators = app._operators(arguments.task, arguments.label, arguments.replays, thread_count, member)
     if member is not None and (arguments.pool or member.capacity.gpus):
         logger.info("sharing %s through %s", shown(member.capacity.offers), member.capacity.directory)
+        # No claim covers what the set-up has left in the cache.
+        cuda.release_cache()
     runs, threads = [], []
     with ExitStack() as signals:
         for task, operator in operators.items():

@@ -174,7 +174,7 @@ class WorkerLoop:
             return returned
         self._run.fail(broken)
         if broken.is_first and len(ends) == 1:
-            return ends
+            return returned
         return [Retry(reason=str(broken)) if isinstance(end, Exception) else end for end in ends]
 
     async def _call(self, executions: Sequence[Execution]) -> list[object] | BaseException:

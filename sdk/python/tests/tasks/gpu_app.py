@@ -52,6 +52,8 @@ class Cuda:
 cuda = Cuda()
 if "TORCH" in os.environ:
     sys.modules["torch"] = SimpleNamespace(cuda=cuda, Tensor=type("Tensor", (), {}))
+if "WARM_UP" in os.environ:
+    cuda.look_up(0)
 
 
 def try_lock(stack, name):

@@ -45,7 +45,7 @@ def test_without_a_driver_the_variable_names_the_devices(monkeypatch, tmp_path, 
 
 def test_cached_memory_is_released_before_another_process_gets_the_card(lab):
     lab.start("--task=look_up", "--offer=gpu=1", TORCH="")
-    lab.start("--task=look_up_many", "--offer=gpu=1", TORCH="")
+    lab.start("--task=look_up_many", "--offer=gpu=1", TORCH="", WARM_UP="")
     tasks = [lab.look_up, lab.look_up_many] * 5
     processes = [task.submit(0).result(TIMEOUT) for task in tasks]
     processes += [job.result(TIMEOUT) for job in [task.submit(0) for task in tasks]]
