@@ -179,20 +179,16 @@ class Client:
         topic: str,
         *,
         group: str | None = None,
-        default_group: str | None = None,
         name: str | None = None,
         operator_id: str | None = None,
         parallelism: int = 4,
         lease: float | None = None,
         replays: str = "no",
         replay_safe: bool = False,
-        keeps_slots: bool = False,
         instance: str | None = None,
         labels: Sequence[str] = (),
         silence: Silence | None = None,
-        schemas: Sequence[str] = (),
         operator_limits: tuple[int, float] = ...,
-        turn_size: int | None = None,
     ) -> Pending[Worker]:
         """Opens a worker.
 
@@ -354,6 +350,9 @@ class Event:
         """A copy of the headers."""
     def _header(self, name: str) -> str | None: ...
     @property
+    def _given_id(self) -> str | None:
+        """As JSON: the payload's `job_id`, or else the submitted id."""
+    @property
     def _calls(self) -> str | None:
         """For a result: the header that lists its job's side calls, which `headers` omits."""
     @property
@@ -501,40 +500,17 @@ class ArtifactWriter:
 class Worker:
     """Any number of threads may wait for jobs concurrently."""
 
-    @property
-    def not_approved(self) -> str | None: ...
-    @property
-    def live_jobs(self) -> str:
-        """`ALL`, `CANARY`, `DRAINING`, `NOT_PROMOTED` or `RETIRED`; `UNSPECIFIED` until a server has reported it."""
-    @property
-    def is_overdue(self) -> bool:
-        """Whether the worker is closing, and its running jobs have had their time."""
-    def add_requeue_holds(self, change: int) -> None:
-        """An overdue worker requeues its jobs once it has no holds, or after 5 s."""
     def take(self) -> Job | None:
         """Takes a job if that needs no request. Otherwise call `ready`."""
-    def take_batch(self) -> list[Job]:
-        """Takes the batch that `ready` has gathered, given a `linger` time."""
-    def ready(
-        self, timeout: float | None = None, count_max: int = 1, linger: float | None = None
-    ) -> Pending[bool | None]:
+    def ready(self, timeout: float | None = None, count_max: int = 1) -> Pending[bool | None]:
         """Retries through outages. If the bus rejects the worker, the error is raised in every waiter."""
-    @property
-    def has_demand(self) -> bool:
-        """With a `turn_size`: whether the queue has a job. It is briefly false whenever that is checked again."""
-    @property
-    def is_demand_confirmed(self) -> bool:
-        """False if the worker only has to look, as after its start."""
-    def wanted(self) -> Pending[bool | None]:
-        """With a `turn_size`, waits for demand. `ready` then leases that many jobs at most, and does not wait for them."""
-    def put_back(self) -> Pending[None]:
-        """Returns the leased jobs that have not been taken."""
-    def prefetch(self, count: int) -> None:
-        """Leases `count` jobs beyond the parallelism, unless the queue has limits or is fair."""
     def stop(self) -> None:
         """Stops leasing jobs. `ready` returns `False`, and running jobs continue."""
-    def close(self, grace: float) -> Pending[int]:
-        """Stops, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued."""
+    def close(self, grace: float, is_orderly: bool) -> Pending[int]:
+        """Stops, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued.
+
+        Unless the stop `is_orderly`, each uses an attempt.
+        """
 
 @final
 class Job:
@@ -571,8 +547,6 @@ class Job:
     def progress(self, done: int, total: int, message: str) -> None:
         """A `total` of 0 means unknown."""
     def log(self, text: str) -> None: ...
-    def release(self) -> None:
-        """Frees the job's slot. An unsettled job counts as failed."""
 
 Cost: TypeAlias = tuple[int, float, float]
 """Runs, joules and seconds."""
@@ -598,51 +572,6 @@ class Pulse:
         Without `used`, the worst case stays spent. `failure` is why the block may have left the hardware on.
         """
     def abandon(self) -> None: ...
-
-@final
-class ResultPublisher:
-    """Tracks the results of one worker's jobs.
-
-    A job gets an error result after `limit` seconds. If its handler keeps running, `shutdown` begins and the
-    process exits with code 1. With `prefetches`, the worker prefetches as many jobs as its handlers can finish in
-    a short time.
-    """
-
-    def __new__(
-        cls,
-        worker: Worker,
-        topic: str,
-        group: str,
-        schema: str,
-        limit: float,
-        prefetches: bool,
-        shutdown: Shutdown,
-        provenance: tuple[str | None, str | None, str | None],
-    ) -> ResultPublisher: ...
-    def flush(self) -> None:
-        """Sends the results of `JobResult.conclude` without waiting for more."""
-    def begin(self, job: Job, job_id: str | None, is_batched: bool) -> JobResult:
-        """Marks the start of the job's handler. `job_id` is JSON. A timeout requeues a job that `is_batched`."""
-
-@final
-class JobResult:
-    """The single result of a running job. The first result sent wins."""
-
-    def publish(self, result: NewEvent) -> Pending[Receipt]:
-        """Publishes the result, or resends the first one while its outcome is unknown.
-
-        The receipt is a duplicate if a result is already stored. Raises `LeaseLost` once the job has ended.
-        """
-    def set_calls(self, header: str) -> None: ...
-    def handler_ended(self) -> None:
-        """Stops the handler's timeout."""
-    def conclude(self, result: NewEvent) -> None:
-        """Publishes in the background, retrying through outages, and then ends the job.
-
-        If the bus rejects the operator, `shutdown` begins.
-        """
-    def end(self, pause: float = 0.0, not_ready: str | None = None) -> None:
-        """Frees the job's slot, after `pause` seconds or at shutdown. A job without a result fails and is retried."""
 
 def ack_all(jobs: Sequence[Job]) -> Pending[list[int]]:
     """Returns the indexes of the jobs whose lease was lost."""
@@ -774,47 +703,161 @@ class Presence:
     @property
     def instance(self) -> str:
         """Identifies this process. Use it as the `name` of its workers."""
-    def set_running(self, count: int) -> None: ...
     def set_waits_for(self, amounts: str) -> None: ...
     def count_jobs_of(self, worker: Worker) -> None:
         """Also reports the jobs that the application holds from this worker as running."""
-    def register(self) -> Pending[None]:
-        """Registers again if the bus no longer knows the operator."""
     def leave(self) -> Pending[None]:
         """Notifies the bus that this operator takes no more jobs. Waits at most 1.5 s."""
 
-@final
-class Shutdown:
-    """Stops workers on SIGTERM or SIGINT. Runs in Rust, so it works even while other code holds the GIL.
+HandlerSettings: TypeAlias = tuple[str, float, float, float, str]
+"""A schema, and its handler's timeout, first and longest backoff, and result schema."""
 
-    On the first signal, or `begin`, workers stop leasing. Running jobs have `drain` seconds, and the rest are
-    requeued. After a signal listed in `exit_on`, the process then has `grace` seconds to end before it is made to
-    exit with code 0. A second such signal requeues all jobs and exits immediately.
+@final
+class Executor:
+    """Serves queues until it is stopped. It runs in Rust, so it works even while other code holds the GIL.
+
+    On the first SIGINT or SIGTERM, or `stop`, it stops leasing. Running jobs have the drain time of their queue, and the
+    rest are requeued. After a signal listed in `exit_on`, the process then has 5 s to end before it is made to exit with
+    code 0. A second such signal requeues all jobs and exits immediately.
+
+    A job gets an error result at its timeout. If its handler keeps running, its slot is lost, or with `exits_when_stuck`
+    the executor stops, and the process exits with code 1.
     """
 
-    def __new__(cls, workers: Sequence[Worker], drain: float = 20.0, grace: float = 5.0) -> Shutdown: ...
+    def __new__(cls, client: Client, shared_slot_count: int | None, exits_when_stuck: bool) -> Executor: ...
+    def lane(self, stall_reason: str | None = None) -> Lane:
+        """With a `stall_reason`, calls that are not taken for 2 s return to their queue, and that is logged."""
+    def serve(
+        self,
+        topic: str,
+        presence: Presence,
+        lane: Lane,
+        *,
+        group: str,
+        parallelism: int,
+        lease: float,
+        replays: str,
+        labels: Sequence[str],
+        schemas: Sequence[str],
+        handler: HandlerSettings,
+        other_handlers: Sequence[HandlerSettings],
+        batch_size: int,
+        linger: float,
+        drain: float,
+        provenance: tuple[str | None, str | None, str | None],
+        silence: Silence | None,
+        in_turns: bool,
+    ) -> Pending[Queue]:
+        """A queue `in_turns` leases only in `Queue.take_turn`."""
+    def first_wanted(self, queues: Sequence[Queue]) -> Pending[int | None]:
+        """Waits for a queue with a free slot and probably a job, and returns its index. `None` once it is stopping."""
     def fileno(self) -> int:
         """For `signal.set_wakeup_fd`. Signals come here only while Python has handlers for them."""
     def exit_on(self, signals: Sequence[int]) -> None:
         """Names the signals that may force the process to exit: those without a handler of the application."""
-    def begin(self) -> None: ...
-    def any_begun(self, others: Sequence[Shutdown]) -> Pending[None]:
-        """Resolves once this shutdown or one of the `others` has begun."""
-
+    def stop(self) -> None: ...
     def end_drain(self) -> None:
-        """Requeues the running jobs now."""
+        """Stops, and requeues the running jobs now."""
     @property
-    def has_begun(self) -> bool: ...
+    def is_stopping(self) -> bool: ...
+    @property
+    def is_stuck(self) -> bool:
+        """Whether a stuck handler has stopped it."""
     @property
     def fatal_error(self) -> BaseException | None:
-        """The error, if the bus rejected the operator permanently."""
-    @property
-    def has_failed(self) -> bool:
-        """Whether a stuck handler caused the shutdown."""
-    def wait(self) -> Pending[int]:
-        """Waits until a signal or `begin` has stopped the workers. Returns the number of requeued jobs."""
+        """The error, if the bus has rejected the worker permanently."""
+    def closed(self) -> Pending[None]:
+        """Waits until it has stopped, holds no jobs, and has silenced its hardware."""
+    def finish(self) -> Pending[None]:
+        """Stops, waits as `closed`, and deregisters its operators."""
     def disarm(self) -> None:
         """Cancels any forced exit, so that the process keeps running."""
+
+@final
+class Queue:
+    """A queue that an executor serves."""
+
+    @property
+    def not_approved(self) -> str | None: ...
+    @property
+    def live_jobs(self) -> str:
+        """`ALL`, `CANARY`, `DRAINING`, `NOT_PROMOTED` or `RETIRED`; `UNSPECIFIED` until a server has reported it."""
+    @property
+    def is_stopping(self) -> bool: ...
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it is stopping, and its running jobs have had their time."""
+    def hold_requeue(self) -> None:
+        """An overdue queue requeues its jobs once each hold is released, or after 5 s."""
+    def release_requeue(self) -> None: ...
+    @property
+    def has_demand(self) -> bool:
+        """In turns: whether it has a free slot and a job. It is briefly false whenever that is checked again."""
+    @property
+    def is_demand_confirmed(self) -> bool:
+        """False if the worker only has to look, as after its start."""
+    def take_turn(self) -> Pending[Call | None]:
+        """Leases the jobs of one call, and does not wait for any."""
+    def put_back(self) -> Pending[None]:
+        """Returns the leased jobs that no call has."""
+    def stop(self) -> Pending[None]:
+        """Begins its drain at once. Resolves after that, when an operator without other queues has left."""
+
+@final
+class Lane:
+    """The calls for a pool of threads or an event loop, from all queues in the order in which they got their slots."""
+
+    def take(self) -> Call | None: ...
+    def ready(self, timeout: float | None = None) -> Pending[bool | None]:
+        """Waits for a call. `False` once the executor is stopping, and `None` after the timeout."""
+
+@final
+class Call:
+    """One call of a handler. Its timeout runs, and it has a slot, until `finish`."""
+
+    @property
+    def attempts(self) -> list[Attempt]: ...
+    def finish(self, splits: bool, lane: Lane | None) -> Call | None:
+        """Returns the next call: for a job of a batch that was split, or else from `lane`.
+
+        The attempts that have not ended fail, or with `splits` go on alone.
+        """
+
+@final
+class Attempt:
+    """One attempt of a job. The methods from `conclude` on end it, and the executor settles it in the background."""
+
+    @property
+    def event(self) -> Event: ...
+    @property
+    def attempt(self) -> int: ...
+    @property
+    def replay(self) -> tuple[str, str, bool] | None: ...
+    @property
+    def is_lost(self) -> bool: ...
+    @property
+    def is_stopping(self) -> bool: ...
+    def progress(self, done: int, total: int, message: str) -> None: ...
+    def log(self, text: str) -> None: ...
+    def fire(
+        self, worst_case: Cost, repeatable: bool, silence: Silence | None
+    ) -> Pending[Pulse | tuple[str, str, float | None]]: ...
+    def set_calls(self, header: str) -> None: ...
+    def publish(self, result: NewEvent) -> Pending[Receipt]:
+        """Publishes the result, or resends the first one while its outcome is unknown.
+
+        The receipt is a duplicate if a result is already stored. Raises `LeaseLost` once the attempt has ended.
+        """
+    def conclude(self, result: NewEvent) -> None: ...
+    def fail(self, message: str, headers: dict[str, str] | None = None) -> None: ...
+    def retry(self, delay: float | None, reason: str) -> None: ...
+    def postpone(self, delay: float) -> None: ...
+    def pause_queue(self, pause: float, reason: str | None) -> None:
+        """Returns the job to the head of its queue, and leases no other in its place for `pause` seconds."""
+    def stop(self) -> None:
+        """Returns the job because the worker stops."""
+    def discard(self) -> None:
+        """For a job that already has its result."""
 
 @final
 class Topic:

@@ -24,7 +24,8 @@ from .admin.operations import Admin
 from .bus.sync import BusClient
 from .errors import BusError, Invalid
 from .local import EXIT_TIMEOUT, LocalBus
-from .tasks.app import App, Replays
+from .tasks.app import App
+from .tasks.running import Replays
 
 __all__ = ["EXIT_TIMEOUT", "Evaluation", "LocalBus", "bus", "evaluate", "local_bus"]
 

@@ -5,6 +5,7 @@ import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -242,8 +243,18 @@ def test_close_requeues_running_jobs(bus: BusClient, jobs: str) -> None:
     with bus.worker(jobs) as other:
         again = other.next()
         assert again is not None
-        assert again.attempt == 1
+        assert again.attempt == 1, "a stop uses no attempt"
         again.ack()
+
+
+def test_closing_after_an_exception_uses_an_attempt(bus: BusClient, jobs: str) -> None:
+    bus.submit(jobs, b"")
+    with pytest.raises(KeyError), closing(bus.worker(jobs)) as worker:
+        job = worker.next()
+        raise KeyError(job)
+    with bus.worker(jobs) as other:
+        again = other.next()
+        assert again is not None and again.attempt == 2
 
 
 def test_a_loop_that_keeps_its_last_job_gets_the_next(bus: BusClient, jobs: str) -> None:

@@ -55,6 +55,7 @@ class Claim:
     id: str
     member: str
     topic: str
+    """One that waits may have several, separated by commas."""
     uses: dict[str, int]
     limits: dict[str, int]
     """What is offered of each of `uses`."""
@@ -78,6 +79,10 @@ class Claim:
     gpus: list[str] = field(default_factory=list)
     """As in its worker's `Capacity`. The pool sets this, `scope` and `arrived_at`."""
     scope: str = ""
+
+    @property
+    def topics(self) -> list[str]:
+        return self.topic.split(",")
 
     @property
     def slot(self) -> str | None:

@@ -6,7 +6,7 @@ import itertools
 import os
 import threading
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -55,19 +55,22 @@ class Member:
         with self._claims():
             pass
 
-    def renew(self, claim_id: str, *, is_tentative: bool) -> None:
-        """Keeps a waiting claim in the wait list, and removes those of dead processes."""
+    def renew(self, claim_id: str, topics: Sequence[str]) -> None:
+        """Keeps a waiting claim in the wait list, for the `topics` that are known to have a job."""
         with self._claims() as claims:
             if not self._pool.fifo(self.name).exists():
                 problem = f"the pool {self._pool.directory} was deleted while in use; its devices may be overbooked"
                 raise Unavailable(problem, "UNAVAILABLE", retryable=True)
-            claims[:] = [replace(it, is_tentative=is_tentative) if it.id == claim_id else it for it in claims]
+            claims[:] = [
+                replace(it, topic=",".join(topics), is_tentative=not topics) if it.id == claim_id else it
+                for it in claims
+            ]
 
-    def claim(self, share: Share, short_seconds: float, *, is_tentative: bool) -> str:
+    def claim(self, share: Share, topic: str, short_seconds: float, *, is_tentative: bool) -> str:
         """Joins the wait list, and returns the claim's id."""
         limits = {name: self.capacity.limits[name] for name in share.uses}
         claim_id = f"{self.name}-{next(self._numbers)}"
-        claim = Claim(claim_id, self.name, share.topic, share.uses, limits, short_seconds, is_tentative, seen_at=0.0)
+        claim = Claim(claim_id, self.name, topic, share.uses, limits, short_seconds, is_tentative, seen_at=0.0)
         with self._claims() as claims:
             claims.append(claim)
         return claim.id
@@ -92,7 +95,7 @@ class Member:
             waiting = [claim for claim in claims if claim.granted_at is None and not claim.is_tentative]
             # An earlier claim also blocks those behind it.
             blocked = {name for claim in waiting if claim.shortages(stalled) for name in claim.uses}
-            return [name for claim in waiting if claim.topic == topic for name in claim.lacks if name in blocked]
+            return [name for claim in waiting if topic in claim.topics for name in claim.lacks if name in blocked]
 
 
 members: weakref.WeakSet[Member] = weakref.WeakSet()
@@ -111,7 +114,6 @@ class Share:
     """What one call of a task takes."""
 
     member: Member
-    topic: str
     uses: dict[str, int]
 
 
@@ -125,7 +127,7 @@ def share_of(member: Member | None, topic: str, uses: Mapping[str, float]) -> Sh
         message = f"{task} uses {shown(missing)}, but this worker offers {offered}; raise --offer, or choose tasks with --task"
         raise Invalid(message, "INVALID", field="uses")
     amounts |= {name: UNIT for name in limits if "/" in name}
-    return Share(member, topic, amounts) if member is not None and amounts else None
+    return Share(member, amounts) if member is not None and amounts else None
 
 
 def names_of(lacks: list[str]) -> str:

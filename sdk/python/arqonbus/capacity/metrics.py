@@ -29,7 +29,9 @@ class PoolMetrics:
         own = [it for it in claims if it.granted_at is None and not it.is_tentative and it.member in self._members]
         offered = {_label(name): amount / UNIT for name, amount in limits.items()}
         used = {_label(name): sum(self._used(name, claim) for claim in held) / UNIT for name in limits}
-        waiting = Counter(f'topic="{claim.topic}",{_label(name)}' for claim in own for name in claim.lacks)
+        waiting = Counter(
+            f'topic="{topic}",{_label(name)}' for claim in own for topic in claim.topics for name in claim.lacks
+        )
         return (
             _gauge("offered", "What the worker offers", offered)
             + _gauge("used", "What the calls of all workers of its pool use of that", used)

@@ -6,6 +6,7 @@ import math
 import os
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -84,14 +85,15 @@ def _watch() -> None:
 
 def _without_slots(waits: list[Wait]) -> set[str]:
     """The topics whose slots are all taken by calls that wait for such topics."""
-    runs = {wait.execution.run for wait in waits}
+    operators = {wait.execution.subscription.registration for wait in waits}
     while True:
-        topics = {routes.topic for run in runs for routes, _ in run.workers}
+        topics = {topic for operator in operators for topic in operator.topics}
         stalled = {wait.execution for wait in waits if wait.topic in topics}
-        full = {run for run in runs if sum(execution.run is run for execution in stalled) >= run.job_count_max}
-        if full == runs:
+        counts = Counter(execution.subscription.registration for execution in stalled)
+        full = {operator for operator in operators if counts[operator] >= operator.slot_count}
+        if full == operators:
             return topics
-        runs = full
+        operators = full
 
 
 def _report(wait: Wait, lacking: str) -> None:

@@ -49,9 +49,9 @@ class Metrics:
         """Why the daemon takes no jobs, or empty."""
         if self._bus is None:
             return "not registered"
-        if (run := self._bus._operator.run) is None or run.shutdown.has_begun:
+        if (run := self._bus._operator.run) is None or run.executor.is_stopping:
             return "not taking jobs"
-        refusals = (f"NOT_APPROVED: {reason}" for _, worker in run.workers if (reason := worker.not_approved))
+        refusals = (f"NOT_APPROVED: {reason}" for queue in run.queues.values() if (reason := queue.core.not_approved))
         return self._outage or next(refusals, "")
 
     def counted(self, handler: Handler) -> Handler:

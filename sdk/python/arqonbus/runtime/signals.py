@@ -64,40 +64,40 @@ class StopHandlers:
         """The number of signals received that would have ended the process."""
         self.total = 0
         """The number of stop signals handled so far. It is never reset."""
-        self._shutdowns: list[_core.Shutdown] = []
+        self._executors: list[_core.Executor] = []
         self._replaced: dict[int, Any] = {}
         self._wakeup: int | None = None
 
     @contextmanager
-    def stopping(self, shutdown: _core.Shutdown, total_before: int) -> Iterator[None]:
-        """Begins `shutdown` on a stop signal inside this block. Must be called in the main thread.
+    def stopping(self, executor: _core.Executor, total_before: int) -> Iterator[None]:
+        """Stops `executor` on a stop signal inside this block. Must be called in the main thread.
 
         `total_before` is the value of `total` before the operator was opened. A signal that another operator has
         handled since then stops this one too.
         """
-        self._uninstall(keeps_catching=bool(self._shutdowns))
-        self._shutdowns.append(shutdown)
+        self._uninstall(keeps_catching=bool(self._executors))
+        self._executors.append(executor)
         self.count = 0
         try:
             self._install()
             if self.total != total_before:
-                shutdown.begin()
+                executor.stop()
             yield
         finally:
             # The list is empty in a child forked inside the block.
-            if shutdown in self._shutdowns:
-                self._uninstall(keeps_catching=len(self._shutdowns) > 1)
-                self._shutdowns.remove(shutdown)
+            if executor in self._executors:
+                self._uninstall(keeps_catching=len(self._executors) > 1)
+                self._executors.remove(executor)
                 self._install()
 
     def reset(self) -> None:
         self._uninstall()
-        self._shutdowns.clear()
+        self._executors.clear()
 
     def _install(self) -> None:
-        if not self._shutdowns:
+        if not self._executors:
             return
-        first = self._shutdowns[0]
+        first = self._executors[0]
         handlers = {number: signal.getsignal(number) for number in STOP_SIGNALS}
         handlers |= {number: self._replaced[number] for number, handler in handlers.items() if handler == self._handle}
         first.exit_on([number for number, handler in handlers.items() if _is_default(number, handler)])
@@ -106,7 +106,7 @@ class StopHandlers:
             # An event loop depends on it.
             signal.set_wakeup_fd(previous)
             self._wakeup = None
-        wakeup_reaches_all = self._wakeup is not None and len(self._shutdowns) == 1
+        wakeup_reaches_all = self._wakeup is not None and len(self._executors) == 1
         for number, handler in handlers.items():
             if _is_default(number, handler) or (callable(handler) and not wakeup_reaches_all):
                 self._replaced[number] = handler
@@ -128,14 +128,14 @@ class StopHandlers:
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         self.total += 1
-        for shutdown in self._shutdowns:
-            shutdown.begin()
+        for executor in self._executors:
+            executor.stop()
         replaced = self._replaced[number]
         if not _is_default(number, replaced):
             replaced(number, frame)
             return
         self.count += 1
-        if self.count == 1 and self._shutdowns:
+        if self.count == 1 and self._executors:
             logger.info("stopping; waiting for running jobs to finish")
         elif number == signal.SIGINT:
             raise KeyboardInterrupt

@@ -2,29 +2,30 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 import os
 import weakref
 from collections.abc import Callable, Coroutine, Hashable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
-from typing import Any, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from .._core import Topic
 from ..bus.sync import BusClient
 from ..capacity.capacity import Capacity
-from ..capacity.member import Member, Share, share_of
+from ..capacity.member import Member
 from ..errors import Invalid
 from ..runtime.connection import Compression, Token, logger
-from ..worker.leases import labels_of
-from ..worker.operator import OperatorOptions, check_app
+from ..runtime.context import current
+from ..worker.operator import check_app
+from ..worker.running import Run
+from ..worker.subscription import ServedQueue
 from .around import Around, check_around
 from .calls import Call
+from .event_loop import event_loop
 from .handler import Handler
-from .options import Record, TaskOptions, apply, check, check_attempts, subscribe_options
-from .origins import origin_of
-from .ownership import admit_unnamed
+from .options import TaskOptions, check
 from .release import apply_when_live
+from .running import THREAD_COUNT, Replays, open_run, prepare
 from .setups import Setup, Setups, key_of
 from .takeover import take_over_when_alone
 from .task import Task
@@ -34,10 +35,7 @@ R = TypeVar("R")
 SetupT = TypeVar("SetupT", bound=Setup)
 AroundT = TypeVar("AroundT", bound=Around)
 
-Replays = Literal["no", "also", "only"]
-REPLAY_UNSAFE_CAPABILITY = "replay-unsafe"
-"""Tells a pipeline replay to use the recorded results of a task."""
-THREAD_COUNT, COROUTINE_COUNT = 4, 32
+DRAIN = 20.0
 
 
 class Decorator(Protocol):
@@ -112,7 +110,7 @@ class App:
         self._clients: dict[int, BusClient] = {}
         """By process."""
         self._queues: dict[str, Topic] = {}
-        self._running: dict[Task[..., Any, Any], BusClient] = {}
+        self._running: dict[Task[..., Any, Any], tuple[Run, ServedQueue]] = {}
         self._members: weakref.WeakValueDictionary[str, Member] = weakref.WeakValueDictionary()
         """By the limits that `start` was given, while a task uses them."""
         self._setup: dict[Hashable, Setup] = {}
@@ -206,12 +204,13 @@ class App:
             uses = [task._options.get("uses", {}) for task in self.tasks.values()]
             offers = {name: math.ceil(max(other.get(name, 0) for other in uses)) for one in uses for name in one}
         member = self._member(concurrency, offers, pool)
-        operators = self._operators(names, labels, replays, max(THREAD_COUNT, concurrency or 0), member)
-        for task, operator in operators.items():
-            operator.start()
-            self._running[task] = operator
-        apply_when_live(operators)
-        take_over_when_alone(self, operators, replays)
+        queues = prepare(self, names, labels, replays, max(THREAD_COUNT, concurrency or 0), member)
+        run = open_run(self, queues, lambda _: DRAIN, is_background=True)
+        self._running |= {task: (run, queue) for task, queue in queues.items()}
+        run.supervise(run.close_with_loop)
+        run.start(event_loop)
+        apply_when_live(queues)
+        take_over_when_alone(self, queues, replays)
 
     def _member(self, concurrency: int | None, offers: Mapping[str, float], pool: str | None) -> Member | None:
         if concurrency is None and not offers and pool is None:
@@ -237,91 +236,19 @@ class App:
     def _stop_tasks(self, names: Sequence[str]) -> None:
         names = self._full_names(names)
         running = [self._running.pop(task) for task in list(self._running) if task.name in names or not names]
-        with ExitStack() as waits:
-            for operator in running:
-                operator._operator.stop()
-                waits.callback(operator.stop)
+        drains = [queue.core.stop() for _, queue in running]
+        # A task cannot wait for its own end.
+        for drain in () if current.get() else drains:
+            drain.wait()
+        for run in [run for run in {run for run, _ in running} if run.executor.is_stopping and run.join()]:
+            run.check()
 
     def _replace_running(self, task: Task[..., Any, Any]) -> None:
-        for started, client in self._running.items():
+        for started, (_, queue) in self._running.items():
             if (started.name, started._options) == (task.name, task._options):
-                client._operator.replace_handler(task.topic, Handler(task).call)
+                queue.default.callee = Handler(task).callee(is_async=queue.default.is_async)
             elif started.name == task.name:
                 logger.warning("%s has new options; its earlier definition runs until the next start()", task.name)
-
-    def _operators(
-        self,
-        names: Sequence[str],
-        labels: Sequence[str],
-        replays: Replays | None,
-        thread_count: int,
-        member: Member | None,
-    ) -> dict[Task[..., Any, Any], BusClient]:
-        """Prepares the queue and registers an operator for each task that a worker with these labels runs."""
-        names = self._full_names(names)
-        for name in set(names) - self.tasks.keys():
-            raise Invalid(f"there is no task {name}; the app has {', '.join(self.tasks)}", "INVALID", field="task")
-        shares = {}
-        for task in (self.tasks[name] for name in dict.fromkeys(names or self.tasks)):
-            if missing := sorted(set(task._options.get("needs", ())) - set(labels_of(labels))):
-                reason = f"{task.name} needs the label {', '.join(missing)}, which this worker lacks"
-                if names:
-                    raise Invalid(reason, "INVALID", field="labels")
-                logger.warning("%s; it does not run here", reason)
-            else:
-                shares[task] = share_of(member, task.topic, task._options.get("uses", {}))
-        if not shares:
-            raise Invalid("the app has no task that this worker can run", "INVALID", field="task")
-        return {task: self._operator(task, labels, replays, thread_count, share) for task, share in shares.items()}
-
-    def _operator(
-        self,
-        task: Task[..., Any, Any],
-        labels: Sequence[str],
-        replays: Replays | None,
-        thread_count: int,
-        share: Share | None,
-    ) -> BusClient:
-        handler, options = Handler(task), subscribe_options(task._options) | ({"replays": replays} if replays else {})
-        if "schedule" in task._options:
-            try:
-                task._signature.check_complete({})
-            except Invalid as problem:
-                raise Invalid(f"schedule: {problem}; give it a default", "INVALID", field="schedule") from None
-        self._queues.pop(task.topic, None)
-        if (queue := task._queue()).exclusive:
-            message = f"{queue.name} is exclusive, and a task records no pulses; use a handler with `job.fire`"
-            raise Invalid(message, "INVALID", field="topic")
-        task_options = {"name", *task._options}
-        # A candidate must not change the live queue. For a named app, only the bus knows whether it is one.
-        if self.name or options.get("replays") != "only":
-            check_attempts(queue, task._options)
-            origin = origin_of(task)
-            task_options.add(Record.of_code(task._options, origin).label)
-            if not self.name:
-                admit_unnamed(self.bus, queue)
-                apply(self.bus, task.name, queue.name, task._options, origin)
-        is_batched, is_async = "batch_size" in options, inspect.iscoroutinefunction(task.function)
-        parallelism = task._options.get(
-            "parallelism", 1 if is_batched else COROUTINE_COUNT if is_async else thread_count
-        )
-        # A client runs one operator, so each task gets its own on the shared connection.
-        operator = object.__new__(BusClient)
-        operator._connection = self.bus._connection
-        operator._operator.share = share
-        limits = {"max_parallel_jobs": parallelism}
-        registration: OperatorOptions = {"version": task.version, "labels": labels, "resource_limits": limits}
-        if self.name:
-            registration["app"] = self.name
-        if options.get("replay_safe") is False:
-            registration["capabilities"] = [REPLAY_UNSAFE_CAPABILITY]
-        # A release reads which options the code declares.
-        declared: dict[str, Any] = {"task_options": sorted(task_options)}
-        operator.register_operator(task.name, task.name, **registration, **declared)
-        if self.name:
-            operator._operator.declare_app_topics([known.topic for known in self.tasks.values()])
-        operator._operator.subscribe(queue.name, handler.call, options)
-        return operator
 
 
 def _path(function: Callable[..., Any]) -> str:

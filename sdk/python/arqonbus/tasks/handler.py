@@ -1,4 +1,4 @@
-"""The handler that calls a task's function for its jobs."""
+"""Calls a task's function for its jobs."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ import asyncio
 import inspect
 import threading
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from concurrent import futures
-from typing import Any, cast
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextvars import copy_context
+from functools import partial
+from typing import Any, TypeVar
 
+from .. import _core
 from .._core import Event
-from ..bus.sync import BusClient
 from ..client.handles import result_of
 from ..client.joins import deadline_of, next_joined
 from ..errors import (
@@ -26,65 +28,90 @@ from ..errors import (
     UnknownOutcome,
 )
 from ..runtime.connection import logger
-from ..runtime.context import current
+from ..runtime.dispatcher import outcome
 from ..runtime.waiting import blocking, run_blocking
 from ..values import arrays, codec
-from ..values.event import new_event, seconds
-from ..worker.batch import Unstarted, results_of
+from ..values.event import new_event
 from ..worker.current_job import current_job
-from ..worker.job import CANCEL_DELAY, Execution, JobMessage, Retry
+from ..worker.invocation import results_of
+from ..worker.job import CANCEL_DELAY, Execution, JobMessage, Retry, Unstarted
 from ..worker.logs import log_failure
+from ..worker.subscription import Callee
 from .around import wrapped
 from .calls import Call, TaskHandle
-from .event_loop import event_loop
+from .event_loop import run_on_loop
 from .mapping import TaskMap
-from .options import subscribe_options
 from .signature import Arguments
 from .task import Task
 
-START_SECONDS_MAX = 2.0
-"""How long a job waits for the event loop. That time counts towards its timeout."""
+T = TypeVar("T")
+
+JOIN_HEADER = "arqonbus-after"
 STEP_POLL_MIN, STEP_POLL_MAX = 0.05, 30.0
 """Seconds between two checks of the steps that the members of a join have handed over to."""
+
+Input = Arguments | _core.NewEvent | Retry
+"""The arguments of a job, or how it ends without a call."""
 
 
 class Handler:
     def __init__(self, task: Task[..., Any, Any]) -> None:
         self._task, self._signature = task, task._signature
         self._function = wrapped(task.function, task.app._around.values(), current_job)
-        self.call = self._many if "batch_size" in task._options else self._one
-        self._timeout = seconds(subscribe_options(task._options)["job_timeout"])
+        self._first = next(iter(self._signature.names), None)
+        self._is_batched = "batch_size" in task._options
+        self.is_async = inspect.iscoroutinefunction(task.function)
 
-    def _one(self, bus: BusClient, job: JobMessage) -> object:
-        try:
-            arguments = self._arguments(bus, job)
-        except BusError as problem:
-            return _end(job, problem)
-        return self._result(job, self._run(arguments))
+    def callee(self, *, is_async: bool) -> Callee:
+        """A running task keeps its threads or its event loop, even if it is defined again as the other kind."""
+        if not is_async:
+            return self._call
+        return self._call_async if self.is_async else partial(_in_thread, self._call)
 
-    def _many(self, bus: BusClient, jobs: Sequence[JobMessage]) -> list[object]:
-        ends: dict[JobMessage, object] = {}
-        batch: dict[JobMessage, Arguments] = {}
-        for job in jobs:
+    def _call(self, executions: list[Execution]) -> object:
+        inputs = self._inputs(executions)
+        first, value = executions[0], None
+        if (arguments := self._arguments_of(inputs)) is not None:
+            value = self._signature.call(self._function, arguments)
+            if inspect.iscoroutine(value):
+                value = run_on_loop(asyncio.wait_for(value, first.deadline + CANCEL_DELAY - time.monotonic()))
+            # A job that fails for a refused event must not hand over.
+            if first.sends is not None:
+                run_blocking(first.sends.confirm(blocking))
+        return self._ends(executions, inputs, value)
+
+    async def _call_async(self, executions: list[Execution]) -> object:
+        """Joins and handovers block, so they get a thread."""
+        first, value = executions[0], None
+        may_join = self._is_batched or first.job.event._header(JOIN_HEADER) is not None
+        inputs = await _in_thread(self._inputs, executions) if may_join else self._inputs(executions)
+        if (arguments := self._arguments_of(inputs)) is not None:
+            value = await self._signature.call(self._function, arguments)
+            if first.sends is not None:
+                await first.sends.confirm(outcome)
+        if self._is_batched or isinstance(value, Call):
+            return await _in_thread(self._ends, executions, inputs, value)
+        return self._ends(executions, inputs, value)
+
+    def _inputs(self, executions: Sequence[Execution]) -> list[Input]:
+        inputs: list[Input] = []
+        for execution in executions:
             try:
-                batch[job] = self._arguments(bus, job)
-            except (BusError, Unstarted) as problem:
-                ends[job] = _end(job, problem) if isinstance(problem, BusError) else problem
-        returned = self._run(self._signature.columns(list(batch.values()))) if batch else []
-        for job, value in zip(batch, results_of(returned, len(batch))):
-            ends[job] = value if isinstance(value, BaseException) else self._result(job, value)
-        return [ends[job] for job in jobs]
+                inputs.append(self._read(execution))
+            except Unstarted as postponed:
+                inputs.append(postponed)
+            except BusError as problem:
+                inputs.append(_end(execution, problem))
+        return inputs
 
-    def _arguments(self, bus: BusClient, job: JobMessage) -> Arguments:
-        # `event.headers` builds a dict, so it is tested last.
-        signature, event = self._signature, job.event
-        first = signature.names[0] if signature.names else None
-        if first and "array" in job.payload and arrays.DTYPE_HEADER in event.headers:
-            arguments = signature.decode(None, {first: job.payload["array"]})
+    def _read(self, execution: Execution) -> Arguments:
+        signature, event, first = self._signature, execution.job.event, self._first
+        if first and event._header(arrays.DTYPE_HEADER) is not None:
+            arguments = signature.read_values({first: event.array()})
         else:
-            arguments = signature.decode(event.payload, job.payload)
-        if first and first not in arguments and "arqonbus-after" in event.headers:
-            arguments |= signature.decode(None, {first: _joined_values(bus, job, self._member_value)})
+            arguments = signature.read(event.payload)
+        if first and first not in arguments and event._header(JOIN_HEADER) is not None:
+            arguments |= signature.read_values({first: _joined_values(execution, self._member_value)})
         signature.check_complete(arguments)
         return arguments
 
@@ -93,78 +120,66 @@ class Handler:
         member = self._task.app.tasks.get(topic.removesuffix(".jobs")) if self._signature.is_first_untyped else None
         return codec.value_of(result) if member is None else member._signature.decode_result(result)
 
-    def _run(self, arguments: Arguments) -> Any:
-        value = self._call_function(arguments)
-        # A job that fails for a refused event must not hand over.
-        if (sends := current.get()[0].sends) is not None:
-            run_blocking(sends.confirm(blocking))
-        return value
+    def _arguments_of(self, inputs: list[Input]) -> Arguments | None:
+        """Those of the function. `None` if no job needs it."""
+        if not self._is_batched:
+            return only if isinstance(only := inputs[0], dict) else None
+        batch = [arguments for arguments in inputs if isinstance(arguments, dict)]
+        return self._signature.columns(batch) if batch else None
 
-    def _call_function(self, arguments: Arguments) -> Any:
-        value = self._signature.call(self._function, arguments)
-        if not inspect.iscoroutine(value):
-            return value
-        # Whichever takes the lock decides: the loop starts the job, or this thread returns it to the queue.
-        claim = threading.Lock()
-        future = asyncio.run_coroutine_threadsafe(self._awaited(value, claim), event_loop())
-        if futures.wait([future], min(START_SECONDS_MAX, self._timeout / 4)).not_done and claim.acquire(blocking=False):
-            value.close()
-            logger.warning("a job of %s waits, because an async task blocks the event loop", self._task.name)
-            raise Unstarted(START_SECONDS_MAX)
-        value, problem = future.result()
-        if problem is not None:
-            raise problem
-        return value
+    def _ends(self, executions: Sequence[Execution], inputs: list[Input], value: Any) -> object:
+        """How the job ends, or each job of a batch."""
+        if not self._is_batched:
+            return self._result(executions[0], value) if isinstance(inputs[0], dict) else inputs[0]
+        ends: list[object] = list(inputs)
+        called = [index for index, arguments in enumerate(inputs) if isinstance(arguments, dict)]
+        for index, own in zip(called, results_of(value, len(called))):
+            ends[index] = own if isinstance(own, BaseException) else self._result(executions[index], own)
+        return ends
 
-    async def _awaited(self, coroutine: Awaitable[Any], claim: threading.Lock) -> tuple[Any, BaseException | None]:
-        if not claim.acquire(blocking=False):
-            return None, None
-        try:
-            async with asyncio.timeout(self._timeout + CANCEL_DELAY):
-                return await coroutine, None
-        except BaseException as problem:  # noqa: BLE001 - `SystemExit` would end the loop of all tasks
-            return None, problem
-
-    def _result(self, job: JobMessage, value: Any) -> object:
-        if job.is_lost or current.get()[0].has_timed_out:
+    def _result(self, execution: Execution, value: Any) -> object:
+        if execution.is_lost or execution.has_timed_out:
             # The function may have returned early, and the job must start no further step.
             return Retry(reason="the job was cancelled, timed out or lost its lease")
         try:
-            if isinstance(value, (TaskHandle, TaskMap)):
-                raise Invalid(
-                    "result: to hand over, return `task.call(...)` or `task.join(...)`", "INVALID", field="result"
-                )
-            return value._hand_over(job) if isinstance(value, Call) else self._signature.encode_result(value)
+            if type(value) not in codec.JSON_TYPES:
+                if isinstance(value, Call):
+                    return value._hand_over(JobMessage._of(execution))
+                if isinstance(value, (TaskHandle, TaskMap)):
+                    message = "result: to hand over, return `task.call(...)` or `task.join(...)`"
+                    raise Invalid(message, "INVALID", field="result")
+            return self._signature.encode_result(value)
         except (AccessDenied, NotFound) as problem:
             # Every job of the backlog would run and then fail in the same way.
-            current.get()[0].run.fail(problem)
+            execution.run.fail(problem)
             return Retry(reason=str(problem))
         except BusError as problem:
-            return _end(job, problem)
+            return _end(execution, problem)
 
 
-def _end(job: JobMessage, problem: BusError) -> object:
+def _end(execution: Execution, problem: BusError) -> _core.NewEvent | Retry:
     """How a job ends after an error outside its function, to which the task's `retries` do not apply."""
     if isinstance(problem, AccessDenied):
-        logger.error("%s waits for a worker that may read the results that it joins: %s", job._execution, problem)
+        logger.error("%s waits for a worker that may read the results that it joins: %s", execution, problem)
         return Unstarted(STEP_POLL_MAX)
     if problem.retryable or isinstance(problem, UnknownOutcome | QuotaExceeded):
         return Retry(reason=str(problem))
-    log_failure(problem, "%s failed outside its function: %s %s", job._execution, problem.code, problem.field)
+    log_failure(problem, "%s failed outside its function: %s %s", execution, problem.code, problem.field)
     member = problem.__cause__
-    has_traceback = cast(Execution, job._execution).subscription.options.get("tracebacks", True)
-    traceback = member.traceback if isinstance(member, JobFailed) and has_traceback else None
+    traceback = member.traceback if isinstance(member, JobFailed) and execution.subscription.has_tracebacks else None
     headers = {TRACEBACK_HEADER: traceback} if traceback else {}
-    return new_event({"job_id": job.job_id, "error": str(problem)}, headers=headers, outcome="failed")
+    failure = {"job_id": JobMessage._of(execution).job_id, "error": str(problem)}
+    return new_event(failure, headers=headers, outcome="failed")
 
 
-def _joined_values(bus: BusClient, follow_up: JobMessage, read: Callable[[str, Event], Any]) -> list[Any]:
+def _joined_values(execution: Execution, read: Callable[[str, Event], Any]) -> list[Any]:
     """The results of a join's members.
 
     A member is still open if it was just retried. The follow-up then returns to its queue, because waiting here
     could take the slots that the members need.
     """
-    outcomes, results, started = bus._outcomes(follow_up), [], time.time()
+    follow_up, results, started = JobMessage._of(execution), [], time.time()
+    outcomes = _core.JoinedOutcomes(execution.run.client, follow_up.event, execution.job.replay is not None)
     while (joined := run_blocking(next_joined(blocking, outcomes, 0.0))) is not None:
         member, ended = joined
         if ended is None and (now := time.time()) < deadline_of(follow_up):
@@ -176,3 +191,18 @@ def _joined_values(bus: BusClient, follow_up: JobMessage, read: Callable[[str, E
             reference = "/".join(map(str, member.location))
             raise BusError(f"the joined job {reference} failed: {problem}", problem.code, field=reference) from problem
     return results
+
+
+async def _in_thread(function: Callable[..., T], *arguments: object) -> T:
+    """Unlike `asyncio.to_thread`, it never waits for a pool that the tasks have filled, and works during the exit."""
+    done: Future[T] = Future()
+    done.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            done.set_result(function(*arguments))
+        except BaseException as problem:  # noqa: BLE001 - the caller raises it
+            done.set_exception(problem)
+
+    threading.Thread(target=copy_context().run, args=(run,), name="arqonbus-job", daemon=True).start()
+    return await asyncio.wrap_future(done)

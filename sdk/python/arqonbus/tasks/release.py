@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Mapping
 from typing import Any
 
-from ..bus.sync import BusClient
 from ..errors import BusError, Closed
 from ..runtime.connection import logger
+from ..worker.subscription import ServedQueue
 from .options import apply
 from .origins import origin_of
+from .running import Queues
 from .task import Task
 
 POLL_SECONDS = 0.25
@@ -24,9 +24,10 @@ REPORT_TIMEOUT = 60.0
 class Settings:
     """The queue settings of one running task."""
 
-    def __init__(self, task: Task[..., Any, Any], client: BusClient) -> None:
+    def __init__(self, task: Task[..., Any, Any], queue: ServedQueue) -> None:
         self._task = task
-        self._client = client
+        self._queue = queue
+        self._client = task.app.bus
         self._origin = origin_of(task)
         self._started = time.monotonic()
         self._due = 0.0
@@ -34,13 +35,15 @@ class Settings:
 
     def update(self) -> bool:
         """Applies them if that is due. Returns whether the task still runs."""
-        if (run := self._client._operator.run) is None:
+        if self._queue.core.is_stopping:
             return False
-        _, worker = run.workers[0]
-        now = time.monotonic()
-        if worker.live_jobs == "UNSPECIFIED" and now > self._started + REPORT_TIMEOUT:
+        now, live_jobs = time.monotonic(), self._queue.core.live_jobs
+        if not self._queue.has_asked:
+            # It waits for capacity.
+            self._started = now
+        elif live_jobs == "UNSPECIFIED" and now > self._started + REPORT_TIMEOUT:
             self._report("it is unknown whether its version is live; check the connection")
-        elif worker.live_jobs != "ALL":
+        elif live_jobs != "ALL":
             self._due = 0.0
         elif now >= self._due:
             try:
@@ -61,12 +64,12 @@ class Settings:
         self._problem = problem
 
 
-def apply_when_live(operators: Mapping[Task[..., Any, Any], BusClient]) -> None:
-    """Watches these started operators in a thread, until they have stopped. Does nothing for an app without a name."""
+def apply_when_live(queues: Queues) -> None:
+    """Watches these started tasks in a thread, until they have stopped. Does nothing for an app without a name."""
 
     def watch(running: list[Settings]) -> None:
         while running := [settings for settings in running if settings.update()]:
             time.sleep(POLL_SECONDS)
 
-    if named := [Settings(task, client) for task, client in operators.items() if task.app.name]:
+    if named := [Settings(task, queue) for task, queue in queues.items() if task.app.name]:
         threading.Thread(target=watch, args=(named,), name="arqonbus-release", daemon=True).start()

@@ -5,26 +5,22 @@ from __future__ import annotations
 import importlib
 import math
 import sys
-import threading
 import time
 from argparse import Namespace
-from collections.abc import Sequence
-from contextlib import ExitStack
-from functools import partial
+from contextlib import suppress
 from pathlib import Path
 
 from ..capacity import cuda
 from ..capacity.claims import shown
 from ..capacity.member import Member
-from ..errors import Invalid
+from ..errors import Invalid, TimedOut
 from ..runtime.connection import logger
-from ..runtime.waiting import blocking, run_blocking
-from ..values.event import seconds
 from ..worker.running import Run
-from .app import THREAD_COUNT, App
+from .app import App
+from .event_loop import event_loop
 from .lifetime import DRAINED, POLL_SECONDS, RETIRING, Lifetime
-from .options import subscribe_options
 from .release import apply_when_live
+from .running import THREAD_COUNT, open_run, prepare
 from .takeover import take_over_when_alone
 
 THREAD_COUNT_MAX = 1_000
@@ -53,54 +49,42 @@ def serve(app: App, arguments: Namespace, lifetime: Lifetime, member: Member | N
     thread_count = max(
         thread_count, min(math.ceil((arguments.concurrency or 0) / arguments.processes), THREAD_COUNT_MAX)
     )
-    operators = app._operators(arguments.task, arguments.label, arguments.replays, thread_count, member)
+    queues = prepare(app, arguments.task, arguments.label, arguments.replays, thread_count, member)
     if member is not None and (arguments.pool or member.capacity.gpus):
         logger.info("sharing %s through %s", shown(member.capacity.offers), member.capacity.directory)
         # No claim covers what the set-up has left in the cache.
         cuda.release_cache()
-    runs, threads = [], []
-    with ExitStack() as signals:
-        for task, operator in operators.items():
-            # If one call hangs, the others may still take their time. `_watch` applies the drain time of a stop.
-            drain = seconds(subscribe_options(task._options)["job_timeout"]) + arguments.drain
-            runs.append(run := run_blocking(operator._operator.open(blocking, drain)))
-            threads.append(threading.Thread(target=operator._serve, args=(run, False, None), daemon=True))
-            signals.enter_context(run.signals(True, 0))
-        logger.info("running %s", ", ".join(f"{task.name}@{task.version}" for task in operators))
-        apply_when_live(operators)
-        take_over_when_alone(app, operators, arguments.replays)
-        lifetime.ready(partial(_finish, runs), app.bus, [task.topic for task in operators], member)
-        for thread in threads:
-            thread.start()
-        _watch(runs, threads, lifetime)
-    for run in runs:
-        if not run.is_stuck:
-            run.check()
+    # If one call hangs, the others may still take their time. `_watch` applies the drain time of a stop.
+    run = open_run(app, queues, lambda queue: queue.default.job_timeout + arguments.drain, is_background=False)
+    with run.signals(True, 0):
+        try:
+            logger.info("running %s", ", ".join(f"{task.name}@{task.version}" for task in queues))
+            apply_when_live(queues)
+            take_over_when_alone(app, queues, arguments.replays)
+            lifetime.ready(run.executor.stop, app.bus, [task.topic for task in queues], member)
+            run.start(event_loop)
+            _watch(run, lifetime)
+        finally:
+            run.close_with_loop()
+    if (failure := run.failure) is not None:
+        raise failure
 
 
-def _finish(runs: Sequence[Run]) -> None:
-    for run in runs:
-        run.shutdown.begin()
-
-
-def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], lifetime: Lifetime) -> None:
-    """Ends all runs once one ends or a stop is requested, and waits for them."""
-    deadline, is_retiring = math.inf, False
-    # Ends with the first shutdown. Until then, the loop does no work per task.
-    begun = runs[0].shutdown.any_begun([run.shutdown for run in runs[1:]])
-    serving = threading.Thread(target=begun.wait, daemon=True)
-    serving.start()
-    while running := next((thread for thread in threads if thread.is_alive()), None):
-        running.join(POLL_SECONDS)
+def _watch(run: Run, lifetime: Lifetime) -> None:
+    """Passes the supervisor's requests on, until the run has stopped."""
+    executor, deadline = run.executor, math.inf
+    is_closed, is_retiring = False, False
+    while not is_closed:
+        with suppress(TimedOut):
+            executor.closed().wait(POLL_SECONDS)
+            is_closed = True
         deadline = min(deadline, time.monotonic() + lifetime.time_left())
-        if deadline == math.inf and serving.is_alive() and running.is_alive():
-            continue
-        _finish(runs)
-        if not is_retiring and (is_retiring := any(run.is_stuck for run in runs)):
+        if deadline < math.inf:
+            executor.stop()
+        if not is_retiring and (is_retiring := executor.is_stuck):
             logger.error("a task still runs after its timeout; this process finishes its other jobs and is replaced")
             lifetime.notify(RETIRING)
         if time.monotonic() > deadline:
-            for run in runs:
-                run.shutdown.end_drain()
-    if time.monotonic() <= deadline and not any(run.is_stuck for run in runs):
+            executor.end_drain()
+    if time.monotonic() <= deadline and not is_retiring:
         lifetime.notify(DRAINED)

@@ -175,9 +175,6 @@ class Signature:
         """Validates arguments that did not come as JSON: an array, or joined results, which may be plain text."""
         return self._with_others(self._arguments.read_parsed(values, is_strict=False), None)
 
-    def decode(self, payload: bytes | None, parsed: Mapping[str, Any]) -> Arguments:
-        return self.read_values(parsed) if payload is None else self.read(payload)
-
     def _with_others(self, read: Arguments, payload: bytes | None) -> Arguments:
         """Validates the fields that no parameter names, as `**kwargs`."""
         arguments = {name: value for name, value in read.items() if name in self._known}

@@ -9,18 +9,17 @@ from __future__ import annotations
 import json
 import threading
 import time
-import weakref
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..admin.operations import Admin
-from ..bus.sync import BusClient
 from ..errors import AccessDenied, BusError, Closed, NotFound
 from ..runtime.connection import logger
+from ..worker.subscription import ServedQueue
 from .options import Record, TaskOptions, apply
 from .origins import ScheduleOrigin, origin_of, would_define
 from .ownership import admit_unnamed
+from .running import Queues
 from .task import Task
 
 if TYPE_CHECKING:
@@ -38,17 +37,15 @@ class Leftover(NamedTuple):
 
 
 class RunningTask:
-    def __init__(self, task: Task[..., Any, Any], client: BusClient) -> None:
+    def __init__(self, task: Task[..., Any, Any], queue: ServedQueue) -> None:
         self.task, self.origin = task, origin_of(task)
         self.record = Record.of_code(task._options, self.origin)
         self.admits_unnamed = task.app.name is None
-        self._client = weakref.ref(client)
+        self._queue = queue.core
 
     def live_jobs(self) -> str | None:
         """Which live jobs its version gets, or `None` once it has stopped."""
-        client = self._client()
-        run = None if client is None else client._operator.run
-        return None if run is None else str(run.workers[0][1].live_jobs)
+        return None if self._queue.is_stopping else self._queue.live_jobs
 
 
 class Takeover:
@@ -146,11 +143,11 @@ class Takeover:
             self._tried.add(leftover)
 
 
-def take_over_when_alone(app: App, operators: Mapping[Task[..., Any, Any], BusClient], replays: str | None) -> None:
-    """Watches the queues of these started operators in a thread, until they have stopped."""
+def take_over_when_alone(app: App, queues: Queues, replays: str | None) -> None:
+    """Watches the queues of these started tasks in a thread, until they have stopped."""
     running = [
-        RunningTask(task, client)
-        for task, client in operators.items()
+        RunningTask(task, queue)
+        for task, queue in queues.items()
         if app.name or (replays or task._options.get("replays")) != "only"
     ]
     if running:

@@ -1,4 +1,4 @@
-"""Tracks this process's background operators. A new operator replaces an equivalent older one.
+"""Tracks this process's background runs. A new one takes over the queues of an equivalent older one.
 
 Rerunning a notebook cell creates a new client and leaves no reference with which to stop the old one.
 """
@@ -6,16 +6,18 @@ Rerunning a notebook cell creates a new client and leaves no reference with whic
 from __future__ import annotations
 
 import logging
+import os
 import threading
 from typing import TYPE_CHECKING
 
 from ..runtime.connection import logger
 
 if TYPE_CHECKING:
-    from .operator import Operator
+    from .running import Run
+    from .subscription import ServedQueue
 
-_running: dict[tuple[object, ...], Operator] = {}
-"""Keyed by the identity from `Operator.identities`."""
+_running: dict[tuple[object, ...], tuple[Run, ServedQueue]] = {}
+"""Keyed by `_identity`."""
 _has_started = threading.Event()
 
 
@@ -28,17 +30,39 @@ def _is_shown(record: logging.LogRecord) -> bool:
 logger.addFilter(_is_shown)
 
 
-def enter(operator: Operator) -> None:
-    """Records a started operator, and stops an equivalent older one from leasing jobs."""
+def _identity(run: Run, queue: ServedQueue) -> tuple[object, ...]:
+    """Equal for duplicates."""
+    subscription = queue.default
+    return (
+        os.getpid(),
+        run.connection.target,
+        subscription.registration.fields["operator_id"],
+        subscription.app_version,
+        queue.topic,
+        subscription.group,
+        subscription.options.get("replays") == "only",
+    )
+
+
+def enter(run: Run) -> None:
+    """Records a started run, and stops equivalent older ones from leasing jobs."""
     _has_started.set()
-    for topic, identity in operator.identities().items():
-        before, _running[identity] = _running.get(identity), operator
-        if before is not None and before is not operator:
-            before.hand_over(topic)
+    for queue in run.queues.values():
+        identity = _identity(run, queue)
+        before, _running[identity] = _running.get(identity), (run, queue)
+        if before is not None and not before[1].core.is_stopping:
+            hand_over(before[1])
 
 
-def leave(operator: Operator) -> None:
-    """Removes an operator that has ended."""
-    for identity, other in list(_running.items()):
-        if other is operator:
+def hand_over(queue: ServedQueue) -> None:
+    """Its running jobs may finish."""
+    name = queue.default.registration.fields["operator_id"]
+    logger.warning("operator %s was started again for %s; the previous one stops leasing jobs", name, queue.topic)
+    queue.core.stop()
+
+
+def leave(run: Run) -> None:
+    """Removes a run that has ended."""
+    for identity, (other, _) in list(_running.items()):
+        if other is run:
             del _running[identity]

@@ -4,42 +4,40 @@ from __future__ import annotations
 
 import json
 import math
-import random
-import re
 import time
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
 from .. import _core
 from ..client.call_log import CallLog
-from ..client.reports import JobProgress, Reporting
+from ..client.reports import JobProgress, Reporting, encodable
 from ..client.sends import Sends
 from ..errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
 from ..hardware.pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
 from ..runtime.connection import WARNING_INTERVAL, logger
 from ..runtime.context import current
+from ..runtime.dispatcher import outcome
 from ..runtime.effects import Replay
-from ..runtime.waiting import blocking, run_blocking
+from ..runtime.locks import cached_property
+from ..runtime.waiting import Wait, blocking, run_blocking
 from ..values import arrays, codec, typed
 from ..values.event import EventOptions, JobOptions, Payload, Seconds, new_event, result_event, seconds
-from .logs import handler_frames, log_raised
+from .logs import handler_frames, log_failure, log_raised
 from .offline import OfflineJob
 
 if TYPE_CHECKING:
     from ..capacity.claims import Claim
     from ..sweeps.base import SweepBase
-    from .running import Run, Subscription
+    from .running import Run
     from .subprocesses import Subprocesses
+    from .subscription import Subscription
 
 T = TypeVar("T")
 
-LAST_REQUEST_SECONDS = 2.0
-"""Seconds for which a stopped worker may still receive jobs. The jobs it returns are delayed this long."""
 CANCEL_DELAY = 0.1
 """Seconds after a job's timeout by which it has its error result, so that its handler can be cancelled."""
-BACKOFF, BACKOFF_MAX = 1.0, 60.0
 ERROR_TEXT_MAX = 1_000
 TRACEBACK_SIZE_MAX = 16 << 10
 """In bytes; a longer traceback loses its middle."""
@@ -50,13 +48,6 @@ REPLAY_SAFE_UNDECLARED = (
     "replay_safe is not declared for this handler, so the job was not run; pass replay_safe=True if it has no external "
     "side effects, or use `arqon replay start --allow-effects`"
 )
-JOB_ID_SIZE_MAX = 1_000
-GENERATED_JOB_ID = re.compile(r"/[0-9a-f]{32}/[0-9]+/[0-9]+$|^join-[0-9a-f]{32}-[0-9]+/")
-"""Matches the ids that a named sweep, or a join in a handler, generates."""
-REJECTED = {"INVALID", "VALIDATION_ERROR", "POLICY_BLOCKED"}
-"""Error codes that reject this result, although a different result may be accepted."""
-FATAL = {"AUTHENTICATION_FAILED", "AUTHORIZATION_DENIED", "TARGET_NOT_FOUND", "UNSUPPORTED_VERSION"}
-"""Error codes that reject the operator permanently."""
 
 
 class Retry(Exception):
@@ -66,12 +57,28 @@ class Retry(Exception):
         super().__init__(reason or "its handler requested a retry")
         self.delay = None if delay is None else seconds(delay)
 
-    def settling(self, job: _core.Job) -> _core.Pending[None]:
-        return job.fail(str(self)) if self.delay is None else job.retry(self.delay, str(self))
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.delay, str(self))
+
+    def _end(self, attempt: _core.Attempt) -> None:
+        attempt.retry(self.delay, encodable(self))
+
+
+class Unstarted(Retry):
+    """Returns a job to the queue without using an attempt."""
+
+    def _end(self, attempt: _core.Attempt) -> None:
+        attempt.postpone(self.delay or 0.0)
 
 
 class Stopped(Retry):
     """The worker has interrupted a handler: it cancelled an `async` one, or ended its subprocesses."""
+
+    def __init__(self, delay: Seconds | None = None, reason: str = "its operator stopped") -> None:
+        super().__init__(delay, reason)
+
+    def _end(self, attempt: _core.Attempt) -> None:
+        attempt.stop()
 
 
 class NoJob(BusError):
@@ -82,10 +89,8 @@ class JobOver(BusError):
     """It is too late to publish a result: the handler has ended, or another worker has the job."""
 
 
-def read(event: _core.Event, schemas: Sequence[str], is_exclusive: bool = False) -> dict[str, Any]:
-    """Decodes a job's payload. Raises `ValueError` for another schema, or if it is no JSON object or array."""
-    if schemas and event.schema and event.schema not in schemas:
-        raise ValueError(f"the job has schema {event.schema}, but this operator expects {' or '.join(schemas)}")
+def read(event: _core.Event, is_exclusive: bool = False) -> dict[str, Any]:
+    """Decodes a job's payload. Raises `ValueError` if it is no JSON object or array."""
     try:
         content = event.payload
         encoding = "utf-8" if content[:2] == b'{"' else json.detect_encoding(content)
@@ -124,69 +129,49 @@ def _finite(members: dict[str, Any]) -> Any:
 DECODER = json.JSONDecoder(parse_constant=_reject_constant)
 
 
-def given_id_of(event: _core.Event, payload: dict[str, Any]) -> str | int | float | None:
-    """The `job_id` of the payload if it is text or a number, else the submitted id."""
-    own = payload.get("job_id")
-    if own is not None and isinstance(own, str | int | float) and not isinstance(own, bool) and _is_plain(own):
-        return own
-    # Handlers use the id in file names, and generated ids contain slashes.
-    if (submitted := event.job_id) and not GENERATED_JOB_ID.search(submitted):
-        return submitted
-    return None
-
-
-def _is_plain(job_id: str | float) -> bool:
-    """Whether any client can parse a result with this id. JSON input can hold lone surrogates and infinities."""
-    try:
-        return job_id not in (math.inf, -math.inf) and len(str(job_id).encode()) <= JOB_ID_SIZE_MAX
-    except UnicodeEncodeError:
-        return False
-
-
 class Execution:
     """The state of one job while its handler runs."""
 
     subprocesses: Subprocesses | None = None
-    claim: Claim | None = None
     sends: Sends | None = None
     """Set once the handler has used `send`. The jobs of a batch share it."""
     has_returned = False
     """Set on the first job of a call once the handler has ended. Tasks that it created may still have its context."""
     tests_effects = False
     """Whether the handler has asked if its job is replayed."""
+    _receipt: _core.Receipt | None = None
+    _has_published = False
+    """Whether the handler has tried to publish a result."""
+    _calls: CallLog | None = None
 
-    def __init__(self, run: Run, subscription: Subscription, job: _core.Job, batch_id: int = 0) -> None:
+    def __init__(self, run: Run, subscription: Subscription, job: _core.Attempt, claim: Claim | None) -> None:
         self.run = run
         self.subscription = subscription
         self.job = job
-        self.batch_id = batch_id
-        """Equal for the jobs of one batch; 0 for a job that runs alone."""
-        self._wait = run.wait
-        self.payload: dict[str, Any] = {}
-        self.rejection = ""
-        """Why the job must not reach the handler, or empty."""
-        try:
-            self.payload = read(job.event, subscription.schemas, subscription.is_exclusive)
-        except ValueError as problem:
-            self.rejection = str(problem)
-        if job.replay and not Replay(*job.replay).effects and not subscription.options.get("replay_safe"):
-            self.rejection = NOT_REPLAY_SAFE if "replay_safe" in subscription.options else REPLAY_SAFE_UNDECLARED
-        if subscription.options.get("replay_safe") is False:
-            self.calls.is_unsafe = True
-        self.given_id = given_id = given_id_of(job.event, self.payload)
-        self._receipt: _core.Receipt | None = None
-        self._has_published = False
-        """Whether the handler has tried to publish a result."""
+        self.claim = claim
+        self.deadline = time.monotonic() + subscription.job_timeout
         self.sweeps: list[SweepBase] = []
         """The sweeps that the handler has started."""
-        self.deadline = time.monotonic() + subscription.job_timeout
-        run.enter(self)
-        id_json = None if given_id is None else json.dumps(given_id)
-        self._job_result = subscription.result_publisher.begin(job, id_json, batch_id != 0)
+        if subscription.replay_safe is False:
+            self.calls.is_unsafe = True
 
-    @property
-    def id(self) -> str | int | float:
-        return str(UUID(bytes=self.job.event.id)) if self.given_id is None else self.given_id
+    def rejection(self) -> str:
+        """Why the job must not reach the handler, or empty."""
+        subscription, job = self.subscription, self.job
+        if not subscription.replay_safe and (replay := job.replay) and not Replay(*replay).effects:
+            return REPLAY_SAFE_UNDECLARED if subscription.replay_safe is None else NOT_REPLAY_SAFE
+        if (schemas := subscription.schemas) and (schema := job.event.schema) and schema not in schemas:
+            return f"the job has schema {schema}, but this operator expects {' or '.join(schemas)}"
+        if subscription.reads_payloads:
+            try:
+                vars(self)["payload"] = read(job.event, subscription.is_exclusive)
+            except ValueError as problem:
+                return str(problem)
+        return ""
+
+    @cached_property
+    def payload(self) -> dict[str, Any]:
+        return read(self.job.event, self.subscription.is_exclusive)
 
     def __repr__(self) -> str:
         event = self.job.event
@@ -195,11 +180,11 @@ class Execution:
     @property
     def calls(self) -> CallLog:
         """Created on first use, since most jobs make no side call."""
-        return cast(CallLog, self.__dict__.get("_calls") or self.__dict__.setdefault("_calls", CallLog()))
+        return self._calls or cast(CallLog, vars(self).setdefault("_calls", CallLog()))
 
     def _record_calls(self) -> None:
-        if "_calls" in self.__dict__:
-            self._job_result.set_calls(self.calls.header(self.tests_effects))
+        if self._calls is not None:
+            self.job.set_calls(self._calls.header(self.tests_effects))
 
     @property
     def has_timed_out(self) -> bool:
@@ -210,6 +195,10 @@ class Execution:
     def interruption(self) -> BaseException | None:
         """Why the worker has ended the running handler's subprocesses, if it has."""
         return None if (started := self.subprocesses) is None else started.interruption
+
+    @property
+    def is_lost(self) -> bool:
+        return self.job.is_lost or (self.subprocesses is not None and self.interruption is not None)
 
     @property
     def has_result(self) -> bool:
@@ -230,22 +219,16 @@ class Execution:
         has_retries = self.job.attempt <= options.get("retries", math.inf)
         return has_retries and not self.has_timed_out and isinstance(problem, options.get("retry_on", ()))
 
-    def detach(self) -> _core.Job:
-        """Stops the timeout and returns the job, still leased, for another call of the handler."""
-        self._job_result.handler_ended()
-        self.run.leave(self)
-        return self.job
-
-    async def publish(self, result: _core.NewEvent) -> _core.Receipt:
+    async def publish(self, wait: Wait, result: _core.NewEvent) -> _core.Receipt:
         """Publishes the result. If an earlier result's outcome is still unknown, resends that one instead."""
         if reason := self.interruption:
             raise JobOver(f"the job {self} has ended: {reason}", "JOB_OVER")
         if self.sends is not None:
-            await self.sends.confirm(self._wait)
+            await self.sends.confirm(wait)
         self._has_published = True
         self._record_calls()
         try:
-            receipt: _core.Receipt = await self._wait(self._job_result.publish(result))
+            receipt: _core.Receipt = await wait(self.job.publish(result))
         except LeaseLost as problem:
             raise JobOver(f"the job {self} has ended: {problem}", "JOB_OVER") from None
         if self._receipt is None:
@@ -254,103 +237,66 @@ class Execution:
             logger.warning("%s already has a result; the second one was ignored", self)
         return receipt
 
-    async def end(self, returned: object) -> None:
-        """Settles the job with what its handler returned or raised."""
-        self._job_result.handler_ended()
+    def end(self, returned: object) -> None:
+        """Gives the executor what the handler returned or raised. It settles the job in the background."""
         self.sends = None
-        pause = returned.retry_in if isinstance(returned, (DeviceUnavailable, PulseRefused)) else None
-        if isinstance(returned, PulseRefused) and returned.code == "EFFECT_UNKNOWN":
-            logger.info("%s is skipped: %s", self, returned)
-        elif pause is not None:
-            self._warn_waiting(str(returned))
-        elif isinstance(returned, PulseInterrupted):
-            logger.warning("%s: %s", self, returned)
-            returned = Retry(reason=str(returned))
-        elif isinstance(returned, BaseException) and not isinstance(returned, Retry):
-            returned = self._raised(returned)
-        if self._receipt is None and self._wait is blocking and pause is None and not isinstance(returned, Retry):
-            # Publish in the background so that the next job can start.
-            self._record_calls()
-            self._job_result.conclude(self._result(returned))
-            self.run.leave(self)
-            return
+        self._record_calls()
         try:
-            if self._receipt is not None:
-                return
-            if pause is not None:
-                # The job returns to the head of the queue. Its slot stays taken, so that no other job is leased.
-                await self._wait(self.job.postpone(0.0))
-            elif isinstance(returned, Retry):
-                await self._wait(returned.settling(self.job))
+            if isinstance(returned, _core.NewEvent):
+                self.job.conclude(returned)
+            elif isinstance(returned, BaseException):
+                self._end_raised(returned)
+            elif self._receipt is not None:
+                self.job.discard()
+            elif returned is None and (self._has_published or self.job.is_lost):
+                self.fail("the handler returned nothing and published no result")
             else:
-                await self._conclude(self._result(returned))
-        except JobOver as problem:
-            logger.warning("%s", problem)
-        except LeaseLost:
-            logger.info("%s was cancelled, or its lease was lost", self)
-        except BusError as problem:
-            logger.warning("%s will be retried: %s", self, problem)
-            if problem.code in FATAL:
-                self.run.fail(problem)
-        finally:
-            self._job_result.end(pause or 0.0, str(returned) if isinstance(returned, DeviceUnavailable) else None)
-            self.run.leave(self)
+                self.job.conclude(result_event(returned))
+        except Exception as problem:  # noqa: BLE001 - the handler may return anything
+            log_failure(problem, "%s: its result was rejected: %s", self, type(problem).__name__)
+            self.fail(f"the result was rejected: {problem}")
 
-    def _raised(self, problem: BaseException) -> BaseException:
-        """Reports a handler's exception. Returns a `Retry` if the subscription retries it, or else the exception."""
-        is_retried = self.retries_on(problem)
-        log_raised(self, problem, is_final=not is_retried or self.job.attempt >= self.subscription.attempts_max)
-        options = self.subscription.options
-        if options.get("tracebacks", True):
-            self.job.log(_traceback_of(problem))
-        if not is_retried:
-            return problem
-        first, longest = seconds(options.get("backoff", BACKOFF)), seconds(options.get("backoff_max", BACKOFF_MAX))
-        delay = min(longest, first * 2 ** min(self.job.attempt - 1, 64)) * random.uniform(0.5, 1.0)
+    def fail(self, message: str, headers: dict[str, str] | None = None) -> None:
+        self._record_calls()
+        self.job.fail(_one_line(message), headers)
+
+    def _end_raised(self, problem: BaseException) -> None:
+        is_skipped = isinstance(problem, PulseRefused) and problem.code == "EFFECT_UNKNOWN"
+        if is_skipped:
+            logger.info("%s is skipped: %s", self, problem)
+        if isinstance(problem, DeviceUnavailable | PulseRefused) and problem.retry_in is not None:
+            reason = encodable(problem)
+            if not is_skipped:
+                self._warn_waiting(reason)
+            self.job.pause_queue(problem.retry_in, reason if isinstance(problem, DeviceUnavailable) else None)
+        elif isinstance(problem, PulseInterrupted):
+            logger.warning("%s: %s", self, problem)
+            self.job.retry(None, encodable(problem))
+        elif isinstance(problem, Retry):
+            problem._end(self.job)
+        else:
+            self._fail_or_retry(problem, is_logged=not is_skipped)
+
+    def _fail_or_retry(self, problem: BaseException, *, is_logged: bool) -> None:
+        subscription, is_retried = self.subscription, is_logged and self.retries_on(problem)
+        if is_logged:
+            log_raised(self, problem, is_final=not is_retried or self.job.attempt >= subscription.attempts_max)
+            if subscription.has_tracebacks:
+                self.job.log(_traceback_of(problem))
         try:
-            reason = f"{type(problem).__name__}: {problem}"
+            message = f"{type(problem).__name__}: {problem}"
         except Exception:  # noqa: BLE001 - `__str__` is user code
-            reason = type(problem).__name__
-        return Retry(delay, _one_line(reason))
+            message = type(problem).__name__
+        if is_retried:
+            self.job.retry(None, _one_line(message))
+        else:
+            self.fail(message, _exception_headers(problem) if subscription.has_tracebacks else None)
 
     def _warn_waiting(self, reason: str) -> None:
         last_reason, warned_at = self.subscription.last_warning
         if reason != last_reason or time.monotonic() - warned_at > WARNING_INTERVAL:
             self.subscription.last_warning = reason, time.monotonic()
             logger.warning("jobs of %s wait: %s", self.subscription.topic, reason)
-
-    async def _conclude(self, result: _core.NewEvent) -> None:
-        """Publishes the result, retrying through outages so that the finished work is not repeated."""
-        was_rejected = False
-        while self._receipt is None:
-            try:
-                await self.publish(result)
-            except BusError as problem:
-                if problem.code in REJECTED and not was_rejected:
-                    was_rejected, result = True, self._failure(f"the result was rejected: {problem}")
-                elif not problem.retryable:
-                    raise
-
-    def _result(self, returned: object) -> _core.NewEvent:
-        if self.rejection:
-            return self._failure(self.rejection)
-        if returned is None and (self._has_published or self.job.is_lost):
-            return self._failure("the handler returned nothing and published no result")
-        try:
-            if isinstance(returned, _core.NewEvent):
-                return returned
-            if isinstance(returned, BaseException):
-                headers = _exception_headers(returned) if self.subscription.options.get("tracebacks", True) else None
-                return self._failure(f"{type(returned).__name__}: {returned}", headers)
-            return result_event(returned)
-        except Exception as problem:  # noqa: BLE001 - the handler may return anything
-            return self._failure(f"the result was rejected: {problem}")
-
-    def _failure(self, text: str, headers: dict[str, str] | None = None) -> _core.NewEvent:
-        """Builds a failed result with a one-line error message."""
-        return _core.NewEvent(
-            json.dumps({"job_id": self.id, "error": _one_line(text)}).encode(), headers=headers, outcome="failed"
-        )
 
 
 def _one_line(text: str) -> str:
@@ -379,8 +325,6 @@ def _traceback_of(problem: BaseException) -> str:
 class MessageBase(Reporting):
     """Properties shared by `JobMessage` and `AsyncJobMessage`."""
 
-    payload: dict[str, Any]
-    """The job: a JSON object."""
     _execution: Execution | OfflineJob
 
     def __init__(
@@ -402,18 +346,21 @@ class MessageBase(Reporting):
             options["job_id"] = job_id
         event = new_event(payload, **options).as_event("test.jobs")
         try:
-            self.payload = read(event, ())
+            self._execution = OfflineJob(event, read(event), attempt, replay)
         except ValueError as problem:
             raise Invalid(str(problem), "INVALID", field="payload") from None
-        self._execution = OfflineJob(event, attempt, replay)
-        self._core, self._given_id = cast(_core.Job, self._execution), given_id_of(event, self.payload)
+        self._core = cast(_core.Job, self._execution)
 
     @classmethod
     def _of(cls, execution: Execution) -> Self:
         message = object.__new__(cls)
-        message._execution, message._core = execution, execution.job
-        message._given_id, message.payload = execution.given_id, execution.payload
+        message._execution, message._core = execution, cast(_core.Job, execution.job)
         return message
+
+    @cached_property
+    def payload(self) -> dict[str, Any]:
+        """The job: a JSON object."""
+        return self._execution.payload
 
     @overload
     def json(self, /, *, raw: bool = False) -> Any: ...
@@ -446,10 +393,11 @@ class MessageBase(Reporting):
         """In a unit test: what the handler passed to `complete`."""
         return self._recorded("result").result
 
-    @property
+    @cached_property
     def job_id(self) -> str | int | float:
         """The payload's `job_id` field, else the `job_id` given to `submit`, else the event id."""
-        return str(UUID(bytes=self.event.id)) if self._given_id is None else self._given_id
+        given = self.event._given_id
+        return str(UUID(bytes=self.event.id)) if given is None else cast(str | int | float, json.loads(given))
 
     @property
     def event(self) -> _core.Event:
@@ -488,7 +436,12 @@ class MessageBase(Reporting):
     @property
     def is_lost(self) -> bool:
         """The job was cancelled, or another worker may have it. A long handler should check this and return."""
-        return self._core.is_lost or getattr(self._execution, "interruption", None) is not None
+        return self._execution.is_lost
+
+    @property
+    def is_stopping(self) -> bool:
+        """The worker has begun to stop. A long handler can save its state and raise `Retry`, or run until it is requeued."""
+        return isinstance(self._execution, Execution) and self._execution.job.is_stopping
 
     def __repr__(self) -> str:
         return f"JobMessage({self._execution}, attempt={self.attempt})"
@@ -507,7 +460,7 @@ class JobMessage(MessageBase):
 
     def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:
         """Publishes the result, from any thread, until the handler ends."""
-        return run_blocking(self._execution.publish(new_event(payload, **options)))
+        return run_blocking(self._execution.publish(blocking, new_event(payload, **options)))
 
 
 class AsyncJobMessage(MessageBase):
@@ -519,4 +472,4 @@ class AsyncJobMessage(MessageBase):
 
     async def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:
         """Publishes the result, from any task of the loop, until the handler ends."""
-        return await self._execution.publish(new_event(payload, **options))
+        return await self._execution.publish(outcome, new_event(payload, **options))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -181,11 +182,19 @@ class Worker(Source[Job]):
         self._core.stop()
 
     def close(self, grace: Seconds = 0.0) -> int:
-        """Stops, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued."""
-        return self._core.close(seconds(grace)).wait()
+        """Stops, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued.
+
+        That uses no attempt, unless the queue has one attempt or is exclusive, or an exception is being handled.
+        """
+        return self._core.close(seconds(grace), is_orderly_stop()).wait()
 
     def _close_operation(self) -> _core.Pending[Any]:
-        return self._core.close(0.0)
+        return self._core.close(0.0, False)
+
+
+def is_orderly_stop() -> bool:
+    """In a `finally` block, a running job may have caused the exception. Without an attempt, it would do so for ever."""
+    return not isinstance(sys.exception(), Exception)
 
 
 def labels_of(labels: Sequence[str]) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from .. import _core
 from ..client.reports import JobProgress
@@ -15,8 +15,9 @@ class OfflineJob:
 
     is_lost = False
 
-    def __init__(self, event: _core.Event, attempt: int, replay: Replay | None) -> None:
+    def __init__(self, event: _core.Event, payload: dict[str, Any], attempt: int, replay: Replay | None) -> None:
         self.event, self.attempt, self.replay = event, attempt, replay
+        self.payload = payload
         self.progress_reports: list[JobProgress] = []
         self.logs: list[str] = []
         self.result: _core.Event | None = None
@@ -30,7 +31,7 @@ class OfflineJob:
     def log(self, text: str) -> None:
         self.logs.append(text.removesuffix("\n"))
 
-    async def publish(self, result: _core.NewEvent) -> _core.Receipt:
+    async def publish(self, _wait: object, result: _core.NewEvent) -> _core.Receipt:
         is_duplicate = self.result is not None
         self.result = self.result or result.as_event("test.results")
         return _core.Receipt("test.results", 0, 0, 0, is_duplicate)

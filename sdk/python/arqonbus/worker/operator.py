@@ -3,53 +3,42 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import socket
-import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import copy_context
 from datetime import timedelta
 from difflib import get_close_matches
-from functools import cached_property
+from functools import cached_property, partial
 from inspect import iscoroutinefunction
 from numbers import Real
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypedDict, Unpack, overload
 
 from .. import _core
-from ..errors import BusError, Invalid
-from ..hardware.silence import SilenceHook, check_hook, serve_hook
+from ..errors import Invalid
+from ..hardware.silence import SilenceHook, check_hook
 from ..runtime.connection import Connection, logger
 from ..runtime.context import current
 from ..runtime.signals import is_main_task, stop_handlers
 from ..runtime.waiting import Wait, blocking, run_blocking
 from ..values.event import Seconds, seconds
-from . import background
-from .batch import WorkerLoop
 from .handlers import ANY_SCHEMA, Subscribed, TopicHandlers, schemas_of
-from .job import BACKOFF, BACKOFF_MAX, AsyncJobMessage, Execution, JobMessage, NoJob
+from .job import AsyncJobMessage, Execution, JobMessage, NoJob
 from .leases import labels_of
-from .log_capture import capture_logging
-from .running import Routes, Run, Subscription
-from .sharing_loop import SharingLoop
+from .running import Run
+from .subscription import BACKOFF, BACKOFF_MAX, Registration, ServedQueue, Subscription
 
 if TYPE_CHECKING:
     from ..bus.aio import AsyncBusClient
     from ..bus.sync import BusClient
-    from ..capacity.member import Share
 
 Handler = Callable[["BusClient", JobMessage], object]
 AsyncHandler = Callable[["AsyncBusClient", AsyncJobMessage], Awaitable[object]]
 BatchHandler = Callable[["BusClient", list[JobMessage]], object]
 AsyncBatchHandler = Callable[["AsyncBusClient", list[AsyncJobMessage]], Awaitable[object]]
 
-HOUR = 3_600.0
-DAY = 24 * HOUR
-LINGER = 0.01
+DAY = 24 * 3_600.0
 BATCH_SIZE_MAX = 1_000
-HELD_JOBS_MAX = 10_000
-"""The most jobs that one worker can lease at a time."""
-RESTART_DELAY = 1.0
-"""Seconds between restart attempts."""
 PROVENANCE_KEYS: Final = ("calibration", "instrument", "commit")
 PROVENANCE_SIZE_MAX = 200
 ALLOWED_VALUES = {
@@ -124,7 +113,7 @@ class SubscribeOptions(TypedDict, total=False):
     retries: int
     """After this many retries, such an exception fails the job instead. Default: only the queue's limit applies."""
     backoff: Seconds
-    """The delay after the first such failure. It doubles each time, and jitter takes off up to half. Default: 1 s."""
+    """The delay before the first retry. It doubles each time, and jitter takes off up to a quarter. Default: 1 s."""
     backoff_max: Seconds
     """The longest delay, at most a day. Default: 60 s."""
     labels: Sequence[str]
@@ -172,12 +161,30 @@ def check_app(name: object, version: object) -> None:
         raise Invalid(message, "INVALID", field="version")
 
 
+def check_slot_count(count: object) -> None:
+    if count not in range(1, 1_001):
+        raise Invalid("resource_limits: max_parallel_jobs must be 1 to 1000", "INVALID", field="resource_limits")
+
+
 def _check(field: str, *values: str) -> None:
     for value in values:
         if value not in ALLOWED_VALUES[field]:
             raise Invalid(
                 f"{field}: {value!r} is not one of {', '.join(ALLOWED_VALUES[field])}", "INVALID", field=field
             )
+
+
+def _call_handler(bus: object, handler: Callable[[Any, Any], Any], executions: list[Execution]) -> Any:
+    """Gives the handler its jobs, and a copy of the client that is bound to them."""
+    first = executions[0]
+    kind = AsyncJobMessage if first.subscription.is_async else JobMessage
+    # `copy.copy` takes ten times as long.
+    bound = object.__new__(type(bus))
+    if first.subscription.batch_size:
+        bound.__dict__ = bus.__dict__ | {"_replay": first.job.replay}
+        return handler(bound if first.job.replay else bus, [kind._of(execution) for execution in executions])
+    bound.__dict__ = bus.__dict__ | {"_replay": first.job.replay, "_execution": first}
+    return handler(bound, kind._of(first))
 
 
 class Operator:
@@ -191,18 +198,13 @@ class Operator:
         self.results_topics: set[str] = set()
         self.run: Run | None = None
         self.ended: Run | None = None
-        self.share: Share | None = None
-        """For a task whose calls need room."""
         self._connection = connection
         self._registration: dict[str, Any] = {}
         self._provenance: tuple[str | None, str | None, str | None] = (None, None, None)
         self._labels: list[str] = []
         self._presence: _core.Presence | None = None
-        self._replaced: set[str] = set()
-        """Topics that a later operator of this process has taken over."""
-        self._is_wanted = False
-        self._wakeup = threading.Event()
-        """Set when a slot may be free for another run, or when the operator is stopped."""
+        self._bus: object = None
+        """The client that runs it."""
 
     def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: Mapping[str, Any]) -> None:
         """Sets the handler for the schemas in `options`. A running operator can only swap existing handlers."""
@@ -218,65 +220,19 @@ class Operator:
         if not self._update_run(topic):
             logger.warning("subscribe: new schemas and options for %s take effect after `stop` and a restart", topic)
 
-    def replace_handler(self, topic: str, handler: Callable[[Any, Any], Any]) -> None:
-        """Replaces the topic's handlers without a warning, for a task that is defined again."""
-        handlers = self.subscriptions[topic]
-        handlers.by_schema = {schema: old._replace(handler=handler) for schema, old in handlers.by_schema.items()}
-        self._update_run(topic)
-
     def _update_run(self, topic: str) -> bool:
         """Swaps the topic's running handlers. Returns `False` if other changes need a restart."""
         if (run := self.run) is None:
             return True
-        running = {
-            key: it for routes, _ in run.workers if routes.topic == topic for key, it in routes.by_schema.items()
-        }
+        running = run.queues[topic].by_schema if topic in run.queues else {}
         is_applied = True
         for schema, (handler, options) in self.subscriptions[topic].by_schema.items():
             subscription = running.get(schema)
             # A handler for batches cannot replace one for single jobs, nor the reverse.
             if subscription is not None and bool(subscription.batch_size) == ("batch_size" in options):
-                subscription.handler = handler
+                subscription.callee = partial(_call_handler, self._bus, handler)
             is_applied &= subscription is not None and subscription.options == options
         return is_applied
-
-    @property
-    def app_version(self) -> str | None:
-        """`APP@VERSION`, if the operator belongs to an app."""
-        return "{app}@{version}".format_map(self._registration) if "app" in self._registration else None
-
-    def identities(self) -> dict[str, tuple[object, ...]]:
-        """Returns an identity key per topic. Operators with the same key are duplicates."""
-        process, registered = os.getpid(), self._registration
-        return {
-            topic: (
-                process,
-                self._connection.target,
-                registered["operator_id"],
-                self.app_version,
-                topic,
-                handlers.worker_options.get("group", registered["operator_type"]),
-                handlers.worker_options.get("replays") == "only",
-            )
-            for topic, handlers in self.subscriptions.items()
-        }
-
-    def hand_over(self, topic: str) -> None:
-        """Hands `topic` over to a newer operator. Running jobs may finish."""
-        name = self._registration["operator_id"]
-        logger.warning("operator %s was started again for %s; the previous one stops leasing jobs", name, topic)
-        self._replaced.add(topic)
-        self._retire()
-
-    def _retire(self) -> None:
-        """Stops the workers of replaced topics, and the whole operator if it is no longer needed."""
-        if self.run is None:
-            return
-        for routes, worker in self.run.workers:
-            if routes.topic in self._replaced:
-                worker.stop()
-        if not self._is_wanted or all(routes.topic in self._replaced for routes, _ in self.run.workers):
-            self.stop()
 
     async def register(self, wait: Wait, names: tuple[str, str], options: OperatorOptions) -> None:
         operator_id, operator_type = names
@@ -288,8 +244,7 @@ class Operator:
         if "app" in options:
             check_app(options["app"], options.get("version"))
         _check("resource_limits", *limits)
-        if limits["max_parallel_jobs"] not in range(1, 1_001):
-            raise Invalid("resource_limits: max_parallel_jobs must be 1 to 1000", "INVALID", field="resource_limits")
+        check_slot_count(limits["max_parallel_jobs"])
         for key in PROVENANCE_KEYS:
             text = fields.pop(key, None)
             if text is not None and not (text.isprintable() and 1 <= len(text.encode()) <= PROVENANCE_SIZE_MAX):
@@ -301,17 +256,13 @@ class Operator:
         self._registration = {"operator_id": operator_id, "operator_type": operator_type, **fields, **limits}
         self._labels = labels
         self._provenance = options.get("calibration"), options.get("instrument"), options.get("commit")
-        if not self.app_version:
+        if "app" not in options:
             await self._announce(wait)
-
-    def declare_app_topics(self, topics: Sequence[str]) -> None:
-        """Lists all queues of the app in the registration, so that a release can tell which workers are missing."""
-        self._registration["app_topics"] = ",".join(topics)
 
     def instance_of(self, operator_id: str | None) -> str | None:
         """The name under which this client is registered as `operator_id`, if it is."""
         is_registered = self._registration.get("operator_id") == operator_id
-        if is_registered and self.app_version and self._presence is None:
+        if is_registered and "app" in self._registration and self._presence is None:
             message = f"operator_id: {operator_id} belongs to an app, which must know its queues; use `subscribe`"
             raise Invalid(message, "INVALID", field="operator_id")
         return self._presence.instance if self._presence is not None and is_registered else None
@@ -341,10 +292,8 @@ class Operator:
         if presence is not None:
             await wait(presence.leave())
 
-    async def open(self, wait: Wait, drain: float, called: str = "run_forever") -> Run:
+    async def open(self, bus: object, wait: Wait, drain: float, called: str = "run_forever") -> Run:
         """Starts leasing jobs."""
-        # `dictConfig` disables all existing loggers by default.
-        logger.disabled = False
         for is_missing, advice in (
             (not self._registration, "call register_operator first"),
             (not self.subscriptions, "call subscribe first"),
@@ -352,156 +301,65 @@ class Operator:
         ):
             if is_missing:
                 raise Invalid(f"{called}: {advice}", "INVALID", field=called)
-        if self.app_version:
+        if "app" in self._registration:
             # The registration lists the queues, which may have changed since a failed start.
             await self.leave(wait)
             group = self._registration["operator_type"]
             self._registration["app_queues"] = [
                 (topic, handlers.worker_options.get("group") or group) for topic, handlers in self.subscriptions.items()
             ]
-        self._replaced.clear()
-        self._is_wanted = True
-        return await self._begin(wait, drain, self._registration["max_parallel_jobs"])
-
-    async def _begin(self, wait: Wait, drain: float, job_count_max: int) -> Run:
         presence = self._presence or await self._announce(wait)
-        topics = [topic for topic in self.subscriptions if topic not in self._replaced]
+        registration = Registration(self._registration, list(self.subscriptions), self._labels, self._provenance)
         # Validate all subscriptions before leasing any job.
-        checked = [await self._routes(wait, topic) for topic in topics]
-        workers = [(one, await wait(self._worker(one, presence.instance, job_count_max))) for one in checked]
-        for routes, worker in workers:
-            if routes.default.batch_size and routes.default.may_prefetch:
-                # The next batch is leased while the handlers run and their results are written.
-                worker.prefetch(routes.default.batch_size)
-        self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait, self.share)
-        return self.run
-
-    def restart(self, runs: Sequence[Run]) -> Run | None:
-        """Starts a new run after handlers got stuck; they keep their slots. Returns `None` if no run should follow."""
-        before, has_logged = runs[-1], False
-        while True:
-            self._wakeup.clear()
-            if not self._is_wanted or len(self._replaced) == len(self.subscriptions):
-                return None
-            stuck_count = sum(run.timed_out_count for run in runs)
-            slots = self._registration["max_parallel_jobs"] - stuck_count
-            try:
-                if slots > 0:
-                    run = run_blocking(self._begin(blocking, before.drain, slots))
-                    break
-            except BusError as problem:
-                if not problem.retryable:
-                    before.fail(problem)
-                    return None
-                self._wakeup.wait(RESTART_DELAY)
-                continue
-            if not has_logged:
-                has_logged = True
-                logger.error(
-                    "every slot has a handler that is still running after its job_timeout; restart this process"
-                )
-            self._wakeup.wait()
-        run.supervisor = before.supervisor
-        if stuck_count:
-            logger.warning("handlers still running after their job_timeout: %d; slots left: %d", stuck_count, slots)
-        # A stop or replacement requested in the meantime reached only the previous run.
-        self._retire()
+        queues = [await self._queue(bus, wait, registration, topic) for topic in registration.topics]
+        shared_slot_count = registration.slot_count if len(queues) > 1 else None
+        run = Run(self._connection, shared_slot_count, is_background=called == "start")
+        try:
+            for queue in queues:
+                await run.serve(wait, queue, presence, drain)
+        except BaseException:
+            await run.close(wait)
+            await self.leave(wait)
+            raise
+        self.run, self._bus = run, bus
+        # From now on the run deregisters, after its drain.
+        self._connection.resources.discard(self)
         return run
 
-    async def _routes(self, wait: Wait, topic: str) -> Routes:
-        core = self._connection.core
+    async def _queue(self, bus: object, wait: Wait, registration: Registration, topic: str) -> ServedQueue:
         handlers = dict(self.subscriptions[topic].by_schema)
-        options = self.subscriptions[topic].worker_options
-        operator_type = self._registration["operator_type"]
-        queue = await wait(core.describe_topic(topic))
-        results_topic = queue.results_topic
-        if not results_topic:
-            raise Invalid(
-                f"topic: {topic} is not a jobs topic; use a name that ends in .jobs", "INVALID", field="topic"
-            )
-        if options.get("silence") is not None and not queue.exclusive:
-            raise Invalid(f"silence: needs an exclusive queue, and {topic} is not one", "INVALID", field="silence")
-        group = options.get("group", operator_type)
-        await wait(core.check_worker(topic, group))
-        await wait(core.describe_topic(results_topic))
-        self.results_topics.add(results_topic)
-        schemas = () if ANY_SCHEMA in handlers else tuple(handlers)
-        return Routes({schema: self._subscription(queue, group, schemas, it) for schema, it in handlers.items()})
-
-    def _subscription(
-        self, queue: _core.Topic, group: str, schemas: Sequence[str], subscribed: Subscribed
-    ) -> Subscription:
-        handler, options = subscribed
-        operator_type = self._registration["operator_type"]
-        if captures_logging := options.get("capture_logging", False):
-            capture_logging()
-        batch_size = int(options.get("batch_size", 0))
-        return Subscription(
-            topic=queue.name,
-            results_topic=queue.results_topic,
-            handler=handler,
-            options=options,
-            schemas=schemas,
-            group=group,
-            result_schema=options.get("result_schema", f"arqonbus.{operator_type}.result.v1"),
-            job_timeout=seconds(options.get("job_timeout", HOUR)),
-            attempts_max=queue.attempts_max,
-            is_exclusive=queue.exclusive,
-            provenance=self._provenance,
-            batch_size=min(batch_size, 1) if queue.exclusive else batch_size,
-            linger=seconds(options.get("linger", LINGER)),
-            captures_logging=captures_logging,
-            app_version=self.app_version,
+        description = await wait(self._connection.core.describe_topic(topic))
+        subscribe = partial(
+            Subscription,
+            description,
+            registration,
+            schemas=() if ANY_SCHEMA in handlers else tuple(handlers),
+            is_async=wait is not blocking,
+            reads_payloads=True,
         )
-
-    def _worker(self, routes: Routes, instance: str, job_count_max: int) -> _core.Pending[_core.Worker]:
-        subscription = routes.default
-        options = subscription.options
-        schemas = routes.by_schema.keys() - {ANY_SCHEMA}
-        if schemas and ANY_SCHEMA in routes.by_schema:
-            # The worker's list overrides the registration's, which the handler without a schema still serves.
-            schemas.update(self._registration.get("supported_schemas", ()))
-        size = subscription.batch_size or 1
-        # The turns limit such a worker. Its extra slots are for jobs whose results are being stored.
-        parallelism = min(job_count_max * size * (2 if self.share else 1), HELD_JOBS_MAX)
-        return self._connection.core.worker(
-            subscription.topic,
-            group=options.get("group"),
-            default_group=subscription.group,
-            name=instance,
-            operator_id=self._registration["operator_id"],
-            parallelism=1 if subscription.is_exclusive else parallelism,
-            lease=seconds(options.get("lease", 30.0)),
-            replays=options.get("replays", "no"),
-            # Each handler of the topic has its own declaration, which `Execution` enforces.
-            replay_safe=True,
-            keeps_slots=True,
-            labels=[*self._labels, *options.get("labels", ())],
-            schemas=sorted(schemas),
-            operator_limits=self.limits_of(self._registration["operator_id"]),
-            silence=serve_hook(subscription.topic, options.get("silence")),
-            turn_size=size if self.share else None,
+        queue = ServedQueue(
+            {schema: subscribe(partial(_call_handler, bus, it.handler), it.options) for schema, it in handlers.items()}
         )
+        await queue.default.check(wait, self._connection.core)
+        self.results_topics.add(description.results_topic)
+        return queue
 
     async def close(self, wait: Wait) -> None:
         """Ends the run and returns its remaining jobs to the queue."""
-        run, self.run = self.run, None
+        run, self.run, self._bus = self.run, None, None
         self.ended = run
         if run is not None:
             await run.close(wait)
         await self.leave(wait)
 
     def stop(self) -> None:
-        self._is_wanted = False
-        self._wakeup.set()
-        if self.run is not None:
-            self.run.shutdown.begin()
+        if (run := self.run) is not None:
+            run.executor.stop()
 
     def _close_operation(self) -> _core.Pending[Any]:
-        """The shutdown that closing the client waits for. Running jobs may finish, as after Ctrl-C."""
-        self.stop()
+        """What closing the client waits for."""
         assert self._presence is not None, "the operator is registered while the connection tracks it"
-        return self.run.shutdown.wait() if self.run else self._presence.leave()
+        return self._presence.leave()
 
 
 class OperatorBase:
@@ -528,11 +386,6 @@ class OperatorBase:
             advice = "publish them with `publish` or `job.complete`, in the handler of the job"
             raise NoJob(f"{topic} only accepts job results: {advice}", "NO_JOB", field="topic")
 
-    def _loops(self, run: Run) -> list[WorkerLoop]:
-        if run.share is not None:
-            return [SharingLoop(self, run, routes, worker, run.share) for routes, worker in run.workers]
-        return [WorkerLoop(self, run, routes, worker) for routes, worker in run.workers]
-
 
 class OperatorMixin(OperatorBase):
     """The operator methods of `BusClient`."""
@@ -540,7 +393,7 @@ class OperatorMixin(OperatorBase):
     def _publish_result(self, topic: str, event: _core.NewEvent) -> _core.Receipt | None:
         """Publishes the event as the current job's result. Returns `None` if it is an ordinary event."""
         execution = self._execution_completed_by(topic)
-        return None if execution is None else run_blocking(execution.publish(event))
+        return None if execution is None else run_blocking(execution.publish(blocking, event))
 
     def register_operator(
         self, operator_id: str, operator_type: str = "generic", **options: Unpack[OperatorOptions]
@@ -599,9 +452,21 @@ class OperatorMixin(OperatorBase):
         do not stop the operator. `on_ready` is called once, when jobs are being leased and signals are handled.
         """
         signals_before = stop_handlers.total
-        run = run_blocking(self._operator.open(blocking, seconds(drain)))
+        run = run_blocking(self._operator.open(self, blocking, seconds(drain)))
         with run.signals(signals, signals_before):
-            self._serve(run, signals, on_ready)
+            try:
+                if on_ready is not None:
+                    on_ready()
+                run.start()
+                run.executor.closed().wait()
+            except (KeyboardInterrupt, SystemExit):
+                if not signals or stop_handlers.count < 2:
+                    # A signal handler of the application raised it: running jobs may finish first.
+                    run.executor.stop()
+                    run.executor.closed().wait()
+                raise
+            finally:
+                run_blocking(self._operator.close(blocking))
         run.check()
 
     def start(self, *, drain: Seconds = 20.0) -> None:
@@ -609,12 +474,9 @@ class OperatorMixin(OperatorBase):
 
         Replaces an operator with the same id and topic that this process started earlier with `start`.
         """
-        run = run_blocking(self._operator.open(blocking, seconds(drain), "start"))
-        background.enter(self._operator)
-        run.supervisor = threading.Thread(
-            target=self._serve_in_background, args=(run,), name="arqonbus-operator", daemon=True
-        )
-        run.supervisor.start()
+        run = run_blocking(self._operator.open(self, blocking, seconds(drain), "start"))
+        run.supervise(lambda: run_blocking(self._operator.close(blocking)))
+        run.start()
 
     def stop(self) -> None:
         """Stops leasing jobs. After `start`, waits for running jobs and raises any error that ended the operator."""
@@ -622,53 +484,9 @@ class OperatorMixin(OperatorBase):
         if run is None:
             return
         self._operator.stop()
-        if run.supervisor is not None and not current.get():
-            run.supervisor.join()
-            last, self._operator.ended = self._operator.ended or run, None
-            last.check()
-
-    def _serve_in_background(self, run: Run) -> None:
-        """Processes jobs in the background. Continues after a stuck handler, since it may run unattended."""
-        runs: list[Run] = []
-        following: Run | None = run
-        try:
-            while following is not None:
-                self._run_handlers(following)
-                runs = [*(before for before in runs if before.timed_out_count), following]
-                if not following.is_stuck:
-                    return
-                run_blocking(following.close(blocking))
-                following = self._operator.restart(runs)
-        finally:
-            background.leave(self._operator)
-            run_blocking(self._operator.close(blocking))
-
-    def _serve(self, run: Run, signals: bool, on_ready: Callable[[], object] | None) -> None:
-        """Processes jobs until shutdown."""
-        try:
-            if on_ready is not None:
-                on_ready()
-            self._run_handlers(run)
-        except (KeyboardInterrupt, SystemExit):
-            if not signals or stop_handlers.count < 2:
-                # A signal handler of the application raised it: running jobs may finish first.
-                run.shutdown.begin()
-                run.shutdown.wait().wait()
-            raise
-        finally:
-            run_blocking(self._operator.close(blocking))
-
-    def _run_handlers(self, run: Run) -> None:
-        def work(loop: WorkerLoop) -> None:
-            # The coroutine is created here, since a signal handler that raises can keep the thread from starting.
-            run_blocking(loop.work())
-
-        for loop in self._loops(run) * run.job_count_max:
-            # Daemon threads, because the interpreter would wait for an executor's threads at exit.
-            threading.Thread(target=work, args=(loop,), name="arqonbus-job", daemon=True).start()
-        run.shutdown.wait().wait()
-        if (fatal_error := run.shutdown.fatal_error) is not None:
-            run.fail(fatal_error)
+        if run.join():
+            self._operator.ended = None
+            run.check()
 
 
 class AsyncOperatorMixin(OperatorBase):
@@ -678,7 +496,7 @@ class AsyncOperatorMixin(OperatorBase):
 
     async def _publish_result(self, topic: str, event: _core.NewEvent) -> _core.Receipt | None:
         execution = self._execution_completed_by(topic)
-        return None if execution is None else await execution.publish(event)
+        return None if execution is None else await execution.publish(self._wait, event)
 
     async def register_operator(
         self, operator_id: str, operator_type: str = "generic", **options: Unpack[OperatorOptions]
@@ -712,24 +530,16 @@ class AsyncOperatorMixin(OperatorBase):
         as with `create_task` or `gather`, it leaves signals to the application unless `signals=True`.
         """
         signals_before = stop_handlers.total
-        run = await self._operator.open(self._wait, seconds(drain))
-        loops = [asyncio.create_task(loop.work()) for loop in self._loops(run)]
+        run = await self._operator.open(self, self._wait, seconds(drain))
+        run.start(asyncio.get_running_loop, copy_context())
         try:
             with run.signals(is_main_task() if signals is None else signals, signals_before):
                 if on_ready is not None:
                     on_ready()
-                await self._wait(run.shutdown.wait())
+                await self._wait(run.executor.closed())
         finally:
-            for _, worker in run.workers:
-                worker.stop()
-            # Also after a cancellation: a batch must not go on with its remaining jobs.
-            run.is_stopping = True
-            for loop in loops:
-                loop.cancel()
-            await asyncio.wait(loops)
-            for handler in run.handlers:
-                handler.cancel()
-            await asyncio.gather(*run.handlers, return_exceptions=True)
+            run.executor.stop()
+            await run.loop_calls.cancel()
             await self._operator.close(self._wait)
         run.check()
 

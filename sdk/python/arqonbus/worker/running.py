@@ -1,213 +1,178 @@
-"""One run of an operator, from the first lease until the last job ends."""
+"""One executor and what runs its calls, from the first lease until the last job ends."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
+from concurrent import futures
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from contextvars import Context
+from functools import partial
 
 from .. import _core
 from ..errors import TimedOut
-from ..runtime.connection import logger
+from ..hardware.silence import serve_hook
+from ..runtime.connection import Connection, logger
+from ..runtime.context import current
 from ..runtime.signals import is_main_thread, stop_handlers
-from ..runtime.waiting import Wait, blocking
-from . import patches
+from ..runtime.waiting import Wait, blocking, run_blocking
+from ..values.event import seconds
+from . import background, patches
 from .current_job import running_workers
-from .handlers import ANY_SCHEMA
-from .job import Execution
+from .loop_calls import LoopCalls
+from .subscription import ServedQueue
+from .thread_pool import ThreadPool, Work, run_calls
+from .turns import Turns
 
-if TYPE_CHECKING:
-    from ..capacity.member import Share
-
-
-@dataclass
-class Subscription:
-    """The handler and settings for a topic's jobs of one schema."""
-
-    topic: str
-    results_topic: str
-    handler: Callable[[Any, Any], Any]
-    """The only setting that can change during a run."""
-    options: Mapping[str, Any]
-    """The options as passed to `subscribe`."""
-    schemas: Sequence[str]
-    """Those that any of the topic's handlers accepts. Empty if one accepts all."""
-    group: str
-    result_schema: str
-    job_timeout: float
-    attempts_max: int
-    is_exclusive: bool
-    provenance: tuple[str | None, str | None, str | None]
-    """The default calibration, instrument and commit of results."""
-    batch_size: int
-    """0 if the handler takes single jobs."""
-    linger: float
-    captures_logging: bool
-    app_version: str | None
-    """`APP@VERSION`, to which the jobs that the handler submits are pinned."""
-    last_warning: tuple[str, float] = ("", 0.0)
-    """Why jobs last had to wait, and when that was logged."""
-    result_publisher: _core.ResultPublisher = field(init=False)
-
-    @property
-    def may_prefetch(self) -> bool:
-        """Not if jobs run at most once, because a crash could then cost the prefetched ones their only attempt."""
-        return not self.is_exclusive and self.attempts_max > 1
-
-
-class Routes:
-    """The subscriptions of one topic, which share a worker."""
-
-    def __init__(self, by_schema: Mapping[str, Subscription]) -> None:
-        self.by_schema = by_schema
-        self.default = by_schema.get(ANY_SCHEMA) or next(iter(by_schema.values()))
-        """Gets the jobs without a schema, and handles or rejects those with an unknown one."""
-        self.topic = self.default.topic
-
-    def of(self, job: _core.Job) -> Subscription:
-        return self.default if len(self.by_schema) == 1 else self.by_schema.get(job.event.schema, self.default)
-
-    def split(self, jobs: list[_core.Job]) -> list[list[_core.Job]]:
-        """One batch per subscription."""
-        if len(self.by_schema) == 1:
-            return [jobs]
-        batches: dict[int, list[_core.Job]] = {}
-        for job in jobs:
-            batches.setdefault(id(self.of(job)), []).append(job)
-        return list(batches.values())
-
-
-class BlockingSemaphore:
-    """A semaphore for coroutines that block their thread instead of suspending."""
-
-    def __init__(self, count: int) -> None:
-        self._permits = threading.Lock() if count == 1 else threading.Semaphore(count)
-
-    def acquire(self, timeout: float | None) -> bool:
-        return self._permits.acquire() if timeout is None else self._permits.acquire(timeout=timeout)
-
-    def release(self) -> None:
-        self._permits.release()
-
-    async def __aenter__(self) -> None:
-        self._permits.acquire()
-
-    async def __aexit__(self, *_: object) -> None:
-        self._permits.release()
+LEASE = 30.0
+CANCEL_SECONDS = 1.0
+"""How long the `async` tasks that outlast the drain have to clean up."""
 
 
 class Run:
-    """A set of workers and their shutdown state."""
+    """Serves the topics of one operator, or all tasks of a process."""
 
-    def __init__(
-        self,
-        presence: _core.Presence,
-        workers: Sequence[tuple[Routes, _core.Worker]],
-        job_count_max: int,
-        drain: float,
-        wakeup: threading.Event,
-        wait: Wait,
-        share: Share | None = None,
-    ) -> None:
-        """`wakeup` is set when a timed-out handler returns."""
-        self.wait = wait
-        self.share = share
+    closes_last = True
+    """Workers need the registration until their pulses are closed."""
+
+    loop_calls: LoopCalls
+    """Set by `start`, if it is given a loop."""
+
+    def __init__(self, connection: Connection, shared_slot_count: int | None = None, *, is_background: bool) -> None:
+        """A stuck handler ends the process, unless the run `is_background`: it may then be unattended."""
+        # `dictConfig` disables all existing loggers by default.
+        logger.disabled = False
+        self.connection = connection
+        self.client = connection.core
+        """It stays usable for the jobs that drain while the connection closes."""
+        self.executor = _core.Executor(self.client, shared_slot_count, not is_background)
         self.process = os.getpid()
-        self.workers = workers
-        self.drain = drain
-        self.job_count_max = job_count_max
-        self.shutdown = _core.Shutdown([worker for _, worker in workers], drain)
-        subscriptions = [(one, worker) for routes, worker in workers for one in routes.by_schema.values()]
-        for subscription, worker in subscriptions:
-            subscription.result_publisher = _core.ResultPublisher(
-                worker,
-                subscription.results_topic,
-                subscription.group,
-                subscription.result_schema,
-                subscription.job_timeout,
-                wait is blocking and subscription.may_prefetch and not subscription.batch_size,
-                self.shutdown,
-                subscription.provenance,
-            )
-        self.semaphore = BlockingSemaphore if wait is blocking else asyncio.Semaphore
-        self.slots = self.semaphore(job_count_max) if len(workers) > 1 else None
-        """Limits concurrent handlers across topics. A single worker enforces the limit itself."""
-        self.supervisor: threading.Thread | None = None
-        """The thread that waits for shutdown when the operator runs in the background."""
-        self.handlers: set[asyncio.Task[None]] = set()
-        self.is_stopping = False
-        """Whether `async` handlers are being cancelled, which can happen without a shutdown."""
-        self._presence = presence
-        self._wakeup = wakeup
-        self._executions: set[Execution] = set()
-        self._is_closed = False
+        self.queues: dict[str, ServedQueue] = {}
+        self.call_count = 0
+        """Changes whenever a thread starts a call."""
+        self._is_background = is_background
+        self._thread_lane = self.executor.lane()
+        self._loop_lane: _core.Lane | None = None
+        self._supervisor: threading.Thread | None = None
         self._failure: BaseException | None = None
         patches.install()
         running_workers.add(self)
+        connection.resources.add(self)
 
-    def enter(self, execution: Execution) -> None:
-        """Adds an execution and updates the running job count reported to the bus."""
-        self._executions.add(execution)
-        self._report_running()
-
-    def leave(self, execution: Execution) -> None:
-        self._executions.discard(execution)
-        if not self._is_closed:
-            self._report_running()
-        if execution.has_timed_out:
-            self._wakeup.set()
-
-    def set_waits_for(self, amounts: str) -> None:
-        self._presence.set_waits_for(amounts)
-
-    def _report_running(self) -> None:
-        # Repeats if another thread has changed the count. A contended lock would force a thread switch for every job.
-        reported = -1
-        while (count := len(self._executions)) != reported:
-            self._presence.set_running(count)
-            reported = count
-
-    @property
-    def timed_out_count(self) -> int:
-        """The number of handlers still running past their timeout. A batch counts once."""
-        return len(
-            {execution.batch_id or execution for execution in self._executions.copy() if execution.has_timed_out}
+    async def serve(self, wait: Wait, queue: ServedQueue, presence: _core.Presence, drain: float) -> None:
+        """Starts leasing the jobs of `queue`. They run after `start`."""
+        default = queue.default
+        options, registration = default.options, default.registration
+        if default.is_async and self._loop_lane is None:
+            # The loop of tasks is not the caller's, so one of them may block the others.
+            self._loop_lane = self.executor.lane("an async task blocks the event loop" if wait is blocking else None)
+        serving = self.executor.serve(
+            queue.topic,
+            presence,
+            self._loop_lane if default.is_async and self._loop_lane else self._thread_lane,
+            group=default.group,
+            parallelism=1 if default.is_exclusive else registration.slot_count,
+            lease=seconds(options.get("lease", LEASE)),
+            replays=options.get("replays", "no"),
+            labels=[*registration.labels, *options.get("labels", ())],
+            schemas=queue.declared_schemas(),
+            handler=default.settings(""),
+            other_handlers=[it.settings(schema) for schema, it in queue.by_schema.items() if it is not default],
+            batch_size=default.batch_size or 1,
+            linger=default.linger,
+            drain=drain,
+            provenance=registration.provenance,
+            silence=serve_hook(queue.topic, options.get("silence")),
+            in_turns=queue.share is not None,
         )
+        queue.core, queue.presence = await wait(serving), presence
+        self.queues[queue.topic] = queue
 
-    @property
-    def is_stuck(self) -> bool:
-        """Whether the run ended only because of stuck handlers."""
-        return self._failure is None and self.shutdown.has_failed
+    def start(
+        self, loop: Callable[[], asyncio.AbstractEventLoop] | None = None, context: Context | None = None
+    ) -> None:
+        """Begins to run calls. Those of `async` functions run on `loop()`, with a copy of `context`."""
+        if self._loop_lane is not None and loop is not None:
+            self.loop_calls = LoopCalls(self, loop(), context or Context())
+            self.loop_calls.loop.call_soon_threadsafe(self.loop_calls.take_from, self._loop_lane)
+        plain = [it for it in self.queues.values() if it.share is None and not it.default.is_async]
+        slot_count = sum(registration.slot_count for registration in {it.default.registration for it in plain})
+        ThreadPool(self, self._take, slot_count).grow()
+        for turns in Turns.of(self, self.queues.values()):
+            ThreadPool(self, turns.take, turns.slot_count).grow()
+
+    def _take(self, timeout: float) -> Work | None:
+        lane = self._thread_lane
+        while lane.ready(timeout).wait():
+            if (call := lane.take()) is not None:
+                return partial(run_calls, self, call, lane)
+        return None
+
+    def supervise(self, close: Callable[[], None]) -> None:
+        """Calls `close` in a thread of its own once the run has stopped. It replaces equivalent older runs."""
+
+        def await_end() -> None:
+            try:
+                self.executor.closed().wait()
+                if (fatal_error := self.executor.fatal_error) is not None:
+                    self.fail(fatal_error)
+            finally:
+                background.leave(self)
+                close()
+
+        background.enter(self)
+        self._supervisor = threading.Thread(target=await_end, name="arqonbus-operator", daemon=True)
+        self._supervisor.start()
+
+    def join(self) -> bool:
+        """Waits for the end of a supervised run, and returns whether it has. A handler cannot wait for that."""
+        if self._supervisor is None or current.get():
+            return False
+        self._supervisor.join()
+        return True
 
     def fail(self, problem: BaseException) -> None:
-        """Shuts down after a fatal error. Running jobs may finish."""
+        """Stops after a fatal error. Running jobs may finish."""
         self._failure = self._failure or problem
-        if self.supervisor is not None:
+        if self._is_background:
             # Log it: in the background, `check` may never be called.
             logger.error("the operator is stopping after an error: %r", problem)
-        self.shutdown.begin()
+        self.executor.stop()
 
     async def close(self, wait: Wait) -> None:
-        """Returns the remaining jobs to the queue."""
-        self._is_closed = True
+        """Returns the remaining jobs to their queues, and deregisters."""
+        self.executor.end_drain()
         try:
-            for _, worker in self.workers:
-                await wait(worker.close(0.0))
+            await wait(self.executor.finish())
         finally:
-            self.shutdown.disarm()
+            self.executor.disarm()
             running_workers.discard(self)
+            self.connection.resources.discard(self)
+
+    def close_with_loop(self) -> None:
+        """`close`, for another thread than that of the event loop. It also cancels the `async` calls."""
+        run_blocking(self.close(blocking))
+        if hasattr(self, "loop_calls") and not (calls := self.loop_calls).is_idle:
+            futures.wait([asyncio.run_coroutine_threadsafe(calls.cancel(), calls.loop)], CANCEL_SECONDS)
+
+    def _close_operation(self) -> _core.Pending[None]:
+        """What closing the client waits for. Running jobs may finish, as after Ctrl-C."""
+        return self.executor.finish()
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that has stopped the run."""
+        return self._failure or self.executor.fatal_error
 
     def check(self) -> None:
         """Raises the error that ended the run, unless it was stopped on request."""
-        if self._failure is not None:
-            raise self._failure
-        if self.shutdown.has_failed:
+        if (failure := self.failure) is not None:
+            raise failure
+        if self.executor.is_stuck:
             raise TimedOut("a handler is still running after its job_timeout; restart this process", "TIMED_OUT")
 
     def signals(self, is_wanted: bool, total_before: int) -> AbstractContextManager[None]:
         """Inside this block SIGINT and SIGTERM stop the run, if `is_wanted` and this is the main thread."""
-        return stop_handlers.stopping(self.shutdown, total_before) if is_wanted and is_main_thread() else nullcontext()
+        return stop_handlers.stopping(self.executor, total_before) if is_wanted and is_main_thread() else nullcontext()

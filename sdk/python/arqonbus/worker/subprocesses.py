@@ -30,8 +30,7 @@ from ..runtime.context import current
 from ..runtime.effects import EFFECTS_VARIABLE, ChildEffects, has_effects
 from ..runtime.process_tree import MARK_VARIABLE, POLL_SECONDS, ProcessTree, Reaper, terminal_mark, wait_until
 from ..runtime.threads import starters
-from ..runtime.waiting import blocking
-from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, Execution, Retry, Stopped
+from .job import CANCEL_DELAY, Execution, Retry, Stopped
 
 GRACE, BATCH_GRACE = 2.0, 0.5
 """Seconds between SIGTERM and SIGKILL. A batch is requeued 1 s after its timeout."""
@@ -61,7 +60,7 @@ class Subprocesses:
         self._interruption: BaseException | None = None
         self._executions = executions
         first = executions[0]
-        self._worker = next(worker for routes, worker in first.run.workers if routes.topic == first.subscription.topic)
+        self._queue = first.run.queues[first.subscription.topic].core
         self._work = ProcessTree()
         self._cleanup = ProcessTree()
         self._cleanup_deadline = math.inf
@@ -70,7 +69,7 @@ class Subprocesses:
         self._returned = threading.Event()
         self._ended: Future[None] = Future()
         self._ended.set_running_or_notify_cancel()
-        self._worker.add_requeue_holds(1)
+        self._queue.hold_requeue()
         threading.Thread(target=self._watch, name="arqonbus-subprocesses", daemon=True).start()
 
     @property
@@ -78,10 +77,9 @@ class Subprocesses:
         """Why a process was signalled, if one was. It replaces the handler's outcome, which may rest on partial output."""
         seconds = max((CTRL_C_SECONDS.get(it.returncode, 0) for it in self.on_terminal.copy()), default=0)
         if seconds and self._interruption is None:
-            shutdown = self._executions[0].run.shutdown
-            wait_until(lambda: shutdown.has_begun, seconds)
-            if shutdown.has_begun:
-                self._interruption = Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
+            wait_until(lambda: self._queue.is_stopping, seconds)
+            if self._queue.is_stopping:
+                self._interruption = Stopped()
             self.on_terminal.clear()
         return self._interruption
 
@@ -104,10 +102,10 @@ class Subprocesses:
         self._is_interrupted = self.interruption is not None or any(isinstance(end, Stopped) for end in ends)
         self._returned.set()
         if self._is_retried or self.interruption or self._reason():
-            if self._executions[0].run.wait is blocking:
-                self._ended.result()
-            else:
+            if self._executions[0].subscription.is_async:
                 await asyncio.wrap_future(self._ended)
+            else:
+                self._ended.result()
         with _lock:
             for execution in self._executions:
                 execution.subprocesses = None
@@ -122,10 +120,10 @@ class Subprocesses:
         first = self._executions[0]
         if time.monotonic() > first.deadline + CANCEL_DELAY:
             return TimeoutError(f"the handler did not end within {first.subscription.job_timeout:g} s")
-        if self._worker.is_overdue:
-            return Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
+        if self._queue.is_overdue:
+            return Stopped()
         if {execution.job.is_lost for execution in self._executions if not execution.has_result} == {True}:
-            return Stopped(0.0, "the job was cancelled, or its lease was lost")
+            return Stopped(reason="the job was cancelled, or its lease was lost")
         return None
 
     def _watch(self) -> None:
@@ -139,7 +137,7 @@ class Subprocesses:
                     tree = self._work if must_end else self._failed_commands()
                     self._end(tree, GRACE if len(self._executions) == 1 else BATCH_GRACE)
             finally:
-                self._worker.add_requeue_holds(-1)
+                self._queue.release_requeue()
             while not self._returned.wait(POLL_SECONDS):
                 if time.monotonic() > self._cleanup_deadline:
                     self._end(self._cleanup, 0.0)

@@ -117,7 +117,7 @@ def test_cancelled_run_requeues_its_jobs(bus: BusClient, jobs: str, local_bus: L
     with bus.worker(jobs, group="generic") as other:
         job = other.next(timeout=10)
         assert job is not None
-        assert job.attempt == 1
+        assert job.attempt == 1, "a stop uses no attempt"
         job.ack()
 
 
@@ -131,5 +131,5 @@ def test_a_timeout_is_explained_if_the_event_loop_notices_it_first(
         with pytest.raises(JobFailed, match="did not end within 60 s"):
             bus.submit(jobs, {}).result(timeout=30)
 
-    monkeypatch.setattr("arqonbus.worker.batch.CANCEL_DELAY", -60)
+    monkeypatch.setattr("arqonbus.worker.loop_calls.CANCEL_DELAY", -60)
     asyncio.run(while_serving(local_bus, jobs, handle, check, job_timeout=60))

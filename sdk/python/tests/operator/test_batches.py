@@ -131,7 +131,7 @@ def test_async_batches(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
     handles = submit(bus, jobs, 3)
     failed, *others = asyncio.run(main())
     assert failed.startswith("ZeroDivisionError") and others == [{"inverse": 2}, {"inverse": 1}]
-    assert bus.job_at(jobs, 0, 3).describe().reasons == ["its operator stopped"]
+    assert bus.job_at(jobs, 0, 3).describe().reasons == [], "a stop uses no attempt"
 
 
 @pytest.mark.parametrize("is_batched", [False, True])

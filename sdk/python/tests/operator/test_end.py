@@ -67,7 +67,7 @@ def test_jobs_that_outlast_the_drain_are_requeued(start: Start, bus: BusClient, 
     with bus.worker(jobs, group="generic") as other:
         job = other.next(timeout=30)
         assert job is not None
-        assert job.attempt == 1
+        assert job.attempt == 1, "a stop uses no attempt"
         job.ack()
 
 
@@ -232,12 +232,11 @@ def test_background_operator_continues_after_a_stuck_handler(
 
     with local_bus.connect() as own:
         own.register_operator("test-1", resource_limits={"max_parallel_jobs": slot_count})
-        own.subscribe(jobs, handle, job_timeout=0.2)
-        own.start()
-        # This takes effect at the restart, so only the hanging job has the short timeout.
+        own.subscribe(jobs, handle, schema="hanging.job.v1", job_timeout=0.2)
         own.subscribe(jobs, handle, job_timeout=60)
+        own.start()
         with pytest.raises(JobFailed, match="did not end"):
-            bus.submit(jobs, {"hangs": True}).result(timeout=30)
+            bus.submit(jobs, {"hangs": True}, schema="hanging.job.v1").result(timeout=30)
         assert has_logged.wait(30)
         if slot_count == 1:
             go.set()

@@ -59,10 +59,13 @@ def test_a_heartbeat_of_200_operators_is_one_small_entry(node: LocalBus) -> None
 
     with node.connect() as bus:
         operators = [register(bus, f"t{number}") for number in range(200)]
-        operators[7].set_running(3)
+        jobs = bus.create_topic("held.jobs").name
+        worker = bus.worker(jobs, parallelism=3, lease=600)
+        operators[7].count_jobs_of(worker._core)
+        held = [bus.submit(jobs, {}) and worker.next(30) for _ in range(3)]
         # An interval can also hold the periodic registration, or an entry of another log.
         assert any(is_one_small_entry() for _ in range(8))
-        listed(node, lambda live: live["t7"]["running_jobs"] == 3)
+        listed(node, lambda live: live["t7"]["running_jobs"] == len(held))
 
 
 def test_an_operator_that_is_denied_is_dropped_or_leaves_takes_no_other_with_it(node: LocalBus) -> None:

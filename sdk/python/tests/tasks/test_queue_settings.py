@@ -7,6 +7,7 @@ import pytest
 
 from arqonbus import App, BusClient, Invalid
 from arqonbus.tasks import takeover
+from arqonbus.worker import background
 
 YEARLY = "0 0 1 1 *"
 
@@ -120,7 +121,7 @@ def await_checks(bus, monkeypatch):
             assert changed.wait_for(lambda: sum(it is app and started > since for it, started in starts) >= 5, 60)
 
     # Otherwise a task replaces the one with its name in this process.
-    monkeypatch.setattr(type(bus._operator), "hand_over", lambda *_: None)
+    monkeypatch.setattr(background, "hand_over", lambda *_: None)
     monkeypatch.setattr(takeover, "CHECK_SECONDS", 0.2)
     monkeypatch.setattr(takeover.Takeover, "_check", counted)
     return wait

@@ -1,0 +1,132 @@
+"""Prepares the queues of an app's tasks, and serves them all with one run. Each task is an operator to the bus."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Literal
+
+from ..capacity.member import Member, Share, share_of
+from ..errors import Invalid
+from ..runtime.connection import logger
+from ..runtime.waiting import blocking, run_blocking
+from ..worker.handlers import ANY_SCHEMA, schemas_of
+from ..worker.leases import labels_of
+from ..worker.operator import check_slot_count
+from ..worker.running import Run
+from ..worker.subscription import Registration, ServedQueue, Subscription
+from .handler import Handler
+from .options import Record, apply, check_attempts, subscribe_options
+from .origins import origin_of
+from .ownership import admit_unnamed
+from .task import Task
+
+if TYPE_CHECKING:
+    from .app import App
+
+Replays = Literal["no", "also", "only"]
+Queues = Mapping[Task[..., Any, Any], ServedQueue]
+
+REPLAY_UNSAFE_CAPABILITY = "replay-unsafe"
+"""Tells a pipeline replay to use the recorded results of a task."""
+THREAD_COUNT, COROUTINE_COUNT = 4, 32
+
+
+def prepare(
+    app: App,
+    names: Iterable[str],
+    labels: Sequence[str],
+    replays: Replays | None,
+    thread_count: int,
+    member: Member | None,
+) -> Queues:
+    """The queues of the tasks that a worker with these labels runs: of those in `names`, or else of all."""
+    names = app._full_names(names)
+    for name in set(names) - app.tasks.keys():
+        raise Invalid(f"there is no task {name}; the app has {', '.join(app.tasks)}", "INVALID", field="task")
+    shares = {}
+    for task in (app.tasks[name] for name in dict.fromkeys(names or app.tasks)):
+        if missing := sorted(set(task._options.get("needs", ())) - set(labels_of(labels))):
+            reason = f"{task.name} needs the label {', '.join(missing)}, which this worker lacks"
+            if names:
+                raise Invalid(reason, "INVALID", field="labels")
+            logger.warning("%s; it does not run here", reason)
+        else:
+            shares[task] = share_of(member, task.topic, task._options.get("uses", {}))
+    if not shares:
+        raise Invalid("the app has no task that this worker can run", "INVALID", field="task")
+    return {task: _queue(task, labels_of(labels), replays, thread_count, share) for task, share in shares.items()}
+
+
+def _queue(
+    task: Task[..., Any, Any], labels: Sequence[str], replays: Replays | None, thread_count: int, share: Share | None
+) -> ServedQueue:
+    app, handler = task.app, Handler(task)
+    options = subscribe_options(task._options) | ({"replays": replays} if replays else {})
+    if "schedule" in task._options:
+        try:
+            task._signature.check_complete({})
+        except Invalid as problem:
+            raise Invalid(f"schedule: {problem}; give it a default", "INVALID", field="schedule") from None
+    app._queues.pop(task.topic, None)
+    if (queue := task._queue()).exclusive:
+        message = f"{queue.name} is exclusive, and a task records no pulses; use a handler with `job.fire`"
+        raise Invalid(message, "INVALID", field="topic")
+    # A release reads which options the code declares.
+    declared = {"name", *task._options}
+    # A candidate must not change the live queue. For a named app, only the bus knows whether it is one.
+    if app.name or options.get("replays") != "only":
+        check_attempts(queue, task._options)
+        origin = origin_of(task)
+        declared.add(Record.of_code(task._options, origin).label)
+        if not app.name:
+            admit_unnamed(app.bus, queue)
+            apply(app.bus, task.name, queue.name, task._options, origin)
+    default_count = 1 if "batch_size" in options else COROUTINE_COUNT if handler.is_async else thread_count
+    fields = _fields(task, task._options.get("parallelism", default_count), sorted(declared))
+    schemas = schemas_of(options)
+    subscription = Subscription(
+        queue,
+        Registration(fields, [queue.name], labels),
+        handler.callee(is_async=handler.is_async),
+        options,
+        schemas=() if ANY_SCHEMA in schemas else schemas,
+        is_async=handler.is_async,
+        reads_payloads=False,
+    )
+    run_blocking(subscription.check(blocking, app.bus._connection.core))
+    return ServedQueue(dict.fromkeys(schemas, subscription), share)
+
+
+def _fields(task: Task[..., Any, Any], parallelism: int, declared: list[str]) -> dict[str, Any]:
+    """The task's registration."""
+    check_slot_count(parallelism)
+    fields = {
+        "operator_id": task.name,
+        "operator_type": task.name,
+        "version": task.version,
+        "stage": "staging",
+        "hardware_profile": "cpu",
+        "max_parallel_jobs": parallelism,
+        "capabilities": [REPLAY_UNSAFE_CAPABILITY] if task._options.get("replay_safe") is False else [],
+        "task_options": declared,
+    }
+    if task.app.name:
+        # With all queues of the app, a release can tell which workers are missing.
+        app_topics = ",".join(known.topic for known in task.app.tasks.values())
+        fields |= {"app": task.app.name, "app_queues": [(task.topic, task.name)], "app_topics": app_topics}
+    return fields
+
+
+def open_run(app: App, queues: Queues, drain: Callable[[ServedQueue], float], *, is_background: bool) -> Run:
+    """Registers the tasks, and starts leasing their jobs."""
+    run = Run(app.bus._connection, is_background=is_background)
+    try:
+        for queue in queues.values():
+            fields = queue.default.registration.fields
+            presence = run.client.register_operator(host=socket.gethostname(), **fields).wait()
+            run_blocking(run.serve(blocking, queue, presence, drain(queue)))
+    except BaseException:
+        run.close_with_loop()
+        raise
+    return run
