@@ -294,35 +294,31 @@ impl Client {
     }
 
     #[pyo3(signature = (
-        topic, *, group = None, default_group = None, name = None, operator_id = None, parallelism = 4, lease = None,
-        replays = "no", replay_safe = false, keeps_slots = false, instance = None, labels = Vec::new(), silence = None,
-        schemas = Vec::new(), operator_limits = (0, 0.0), turn_size = None
+        topic, *, group = None, name = None, operator_id = None, parallelism = 4, lease = None,
+        replays = "no", replay_safe = false, instance = None, labels = Vec::new(), silence = None,
+        operator_limits = (0, 0.0)
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn worker(
         &self,
         topic: String,
         group: Option<String>,
-        default_group: Option<String>,
         name: Option<String>,
         operator_id: Option<String>,
         parallelism: usize,
         lease: Option<f64>,
         replays: &str,
         replay_safe: bool,
-        keeps_slots: bool,
         instance: Option<String>,
         labels: Vec<String>,
         silence: Option<&Silence>,
-        schemas: Vec<String>,
         operator_limits: (u64, f64),
-        turn_size: Option<usize>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let hook = silence.and_then(Silence::take);
         let replays = replays_of(replays)?;
         let mut options = WorkerOptions { operator_id, parallelism, replay_safe, ..Default::default() };
-        options.group = group.or(default_group).unwrap_or(options.group);
+        options.group = group.unwrap_or(options.group);
         if let Some(seconds) = lease {
             options.lease = seconds_of("lease", seconds)?;
         }
@@ -334,14 +330,11 @@ impl Client {
                 true => Some(Gateway::open(client.clone(), &topic, &options, replays, hook).await?),
                 false => None,
             };
-            let mut worker = client.turn_worker(&topic, options, replays, schemas, turn_size).await?;
+            let mut worker = client.replay_worker(&topic, options, replays).await?;
             worker.set_labels(labels)?;
             let (max_runs, max_energy_joules) = operator_limits;
             worker.check_operator_limits(max_runs, max_energy_joules);
-            if keeps_slots {
-                worker.isolate_without_timeout();
-            }
-            Ok(Worker::new(worker, &queue, keeps_slots, gateway))
+            Ok(Worker::new(worker, &queue, gateway))
         }))
     }
 

@@ -1,11 +1,8 @@
 //! One leased job, which any thread may settle.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use antidote::{Mutex, MutexGuard};
@@ -28,28 +25,27 @@ use crate::{
 /// A leased job.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct Job {
-    pub event: Py<Event>,
+    event: Py<Event>,
     attempt: u32,
     replay: Option<(String, String, bool)>,
     results_topic: Arc<str>,
-    pub held: ProcessLocal<Arc<Held>>,
+    held: ProcessLocal<Arc<Held>>,
 }
 
 /// The part of a job that holds its slot. Python may keep a job object long after it is settled, so this is released
 /// separately.
-pub struct Held {
+struct Held {
     job: Mutex<Option<Arc<arqon_sdk::Job>>>,
     /// Dropped with the job; a worker that closes waits for that.
     running: Mutex<Option<worker::Running>>,
     /// Its worker if the queue is exclusive, which an exit closes to interrupt a pulse.
     worker: Mutex<Option<Arc<dyn Rig>>>,
-    keeps_slot: bool,
     is_settled: AtomicBool,
     was_lost: AtomicBool,
 }
 
 impl Held {
-    pub fn job(&self) -> MutexGuard<'_, Option<Arc<arqon_sdk::Job>>> {
+    fn job(&self) -> MutexGuard<'_, Option<Arc<arqon_sdk::Job>>> {
         self.job.lock()
     }
 
@@ -57,29 +53,18 @@ impl Held {
         self.was_lost.load(Ordering::Relaxed) || self.job().as_ref().is_some_and(|job| job.is_lost())
     }
 
-    pub fn release(&self) {
+    fn release(&self) {
         self.was_lost.store(self.is_lost(), Ordering::Relaxed);
         self.job().take();
         self.running.lock().take();
         self.worker.lock().take();
     }
 
-    /// Takes the job from its handler, fails the attempt, and has the job redelivered at once.
-    pub fn requeue(&self, reason: String) {
-        self.was_lost.store(true, Ordering::Relaxed);
-        if let Some(job) = self.job().take() {
-            // If the request fails, the job is redelivered when its lease expires.
-            tokio::spawn(async move { job.retry(Duration::ZERO, reason).await });
-        }
-    }
-
     /// Records the outcome of an attempt to settle the job.
-    pub fn settled<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
+    fn settled<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
         if matches!(outcome, Ok(_) | Err(Error::LeaseLost)) {
             self.is_settled.store(true, Ordering::Relaxed);
-            if !self.keeps_slot {
-                self.release();
-            }
+            self.release();
         }
         outcome
     }
@@ -90,7 +75,6 @@ impl Job {
         py: Python<'_>,
         job: arqon_sdk::Job,
         results_topic: Arc<str>,
-        keeps_slot: bool,
         running: worker::Running,
         worker: Option<Arc<dyn Rig>>,
     ) -> PyResult<Self> {
@@ -104,7 +88,6 @@ impl Job {
                 job: Mutex::new(Some(Arc::new(job))),
                 running: Mutex::new(Some(running)),
                 worker: Mutex::new(worker),
-                keeps_slot,
                 is_settled: AtomicBool::new(false),
                 was_lost: AtomicBool::new(false),
             })),
@@ -218,11 +201,6 @@ impl Job {
 
     fn log(&self, text: &str) -> PyResult<()> {
         self.report(|job| job.log(text))
-    }
-
-    fn release(&self) -> PyResult<()> {
-        self.held.get()?.release();
-        Ok(())
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {

@@ -33,17 +33,14 @@ mod mailbox;
 mod pending;
 mod pipeline;
 mod preemptible;
-mod prefetch;
 mod presence;
 mod process;
 mod producer;
 mod pulse;
 mod queue;
 mod receipt;
-mod result;
 mod rigs;
 mod schedule;
-mod shutdown;
 #[cfg(unix)]
 mod signals;
 mod silence;
@@ -91,10 +88,8 @@ mod _core {
             resolve_payload,
         },
         receipt::{Delivery, Receipt},
-        result::{JobResult, ResultPublisher},
         rigs::{acknowledge_pulses, budget, resume_operator, stop_operator},
         schedule::{delete_schedule, pause_schedule, schedules, set_schedule},
-        shutdown::Shutdown,
         silence::{Silence, SilenceCalls, silence_channel},
         streams::{StreamReader, StreamWriter, read_streams, write_stream},
         submitter::Submitter,

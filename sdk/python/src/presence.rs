@@ -1,9 +1,6 @@
 //! An operator's registration. Its heartbeats do not need the GIL.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicI32, Ordering},
-};
+use std::sync::Arc;
 
 use arqon_sdk::{Client, Error, executor as sdk, wire::OperatorRegistration};
 use pyo3::prelude::*;
@@ -12,11 +9,11 @@ use crate::{pending::Pending, process::ProcessLocal, worker::Worker};
 
 /// The client's heartbeat includes the operator until `leave` is called, or this and its queues are dropped.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct Presence(ProcessLocal<Arc<sdk::Presence>>, AtomicI32);
+pub struct Presence(ProcessLocal<Arc<sdk::Presence>>);
 
 impl Presence {
     pub async fn begin(client: Client, registration: OperatorRegistration) -> Result<Self, Error> {
-        Ok(Self(ProcessLocal::new(sdk::Presence::start(&client, registration).await?), 0.into()))
+        Ok(Self(ProcessLocal::new(sdk::Presence::start(&client, registration).await?)))
     }
 
     pub fn inner(&self) -> PyResult<&Arc<sdk::Presence>> {
@@ -34,11 +31,6 @@ impl Presence {
     #[getter]
     fn failure_count(&self) -> PyResult<u32> {
         Ok(self.inner()?.failure_count())
-    }
-
-    fn set_running(&self, count: i32) -> PyResult<()> {
-        self.inner()?.add_running(count - self.1.swap(count, Ordering::Relaxed));
-        Ok(())
     }
 
     fn set_waits_for(&self, amounts: String) -> PyResult<()> {
