@@ -50,7 +50,7 @@ def to_list(array: Any) -> Any:
     if isinstance(dtype, class_of("numpy", "dtype")) and dtype.kind in "Mm":
         numpy, rounded = _numpy(), array.astype(f"{dtype.kind}8[us]")
         if numpy.array_equal(rounded, array, equal_nan=True):
-            return (rounded if isinstance(numpy.ones((), dtype).item(), int) else array).tolist()
+            return (rounded if isinstance(numpy.zeros((), dtype).item(), int) else array).tolist()
         if dtype.kind == "m":
             raise TypeError("a timedelta64 is finer than a microsecond; round it, or convert it to a number")
         return numpy.where(numpy.isnat(array), None, numpy.datetime_as_string(array)).tolist()

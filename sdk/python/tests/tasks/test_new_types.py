@@ -73,3 +73,8 @@ def test_an_array_of_variable_length_strings_keeps_its_type(app):
         echo.submit(words, np.array([None], np.dtypes.StringDType(na_object=None)))
     with pytest.raises(Invalid, match=r"array of StringDType\(\), which has no raw form"):
         new_event(words)
+
+
+@pytest.mark.filterwarnings("ignore:The 'generic' unit")
+def test_missing_times_need_no_unit():
+    assert new_event({"times": np.array([None], "datetime64")}).payload == b'{"times":[null]}'
