@@ -12,7 +12,7 @@ use super::topics::content;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Each deploy stops a queue's workers and starts new ones, and some are killed. A job uses one attempt per command
-/// that ran for it, and is only dead-lettered once all its attempts have run.
+/// that was running at a kill, and is only dead-lettered once all its attempts have run.
 #[test]
 fn restarting_workers_use_only_the_attempts_that_they_start() {
     let folder = tempfile::tempdir().unwrap();
@@ -31,6 +31,7 @@ fn restarting_workers_use_only_the_attempts_that_they_start() {
     let exec = format!("echo $ARQON_JOB_OFFSET $ARQON_JOB_ATTEMPT >> {}; {wait}", started.display());
     let lines =
         || -> Vec<String> { fs::read_to_string(&started).unwrap_or_default().lines().map(str::to_owned).collect() };
+    let mut stopped_lines = Vec::new();
     for round in 1..=8 {
         let args = ["work", "a.jobs", "--group", "g", "--lease", "1s", "--parallelism", "1", "--exec", &exec];
         let mut worker = cluster.arqon(&args).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -44,13 +45,16 @@ fn restarting_workers_use_only_the_attempts_that_they_start() {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             worker.try_wait().unwrap().is_some()
         });
+        if round % 2 == 1 {
+            stopped_lines.push(lines().len() - 1);
+        }
     }
     let mut counts = BTreeMap::new();
-    for line in lines() {
+    for (index, line) in lines().iter().enumerate() {
         let (job, attempt) = line.split_once(' ').unwrap();
-        let count = counts.entry(job.to_owned()).or_insert(0);
-        *count += 1;
-        assert_eq!(attempt, count.to_string(), "job {job}");
+        let count: &mut u32 = counts.entry(job.to_owned()).or_default();
+        assert_eq!(attempt, (*count + 1).to_string(), "job {job}");
+        *count += u32::from(!stopped_lines.contains(&index));
     }
     let args = ["work", "a.jobs", "--group", "g", "--parallelism", "4", "--exec", "cat"];
     let mut worker = cluster.arqon(&args).stdout(Stdio::null()).spawn().unwrap();
