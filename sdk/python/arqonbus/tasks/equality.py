@@ -18,7 +18,9 @@ def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) ->
     Plain JSON may stand for the annotated type, such as a text for a `Path` or a dict for a model. Lists, tuples and
     arrays may stand for each other. A serializer may mask a secret, so the error omits values that have one.
     """
-    if type(sent) in codec.JSON_TYPES and type(received) in codec.JSON_TYPES:
+    if (type(sent) in codec.JSON_TYPES and type(received) in codec.JSON_TYPES) or (
+        type(sent) is type(received) and codec.is_record(sent)
+    ):
         try:
             if sent == received:
                 return

@@ -57,13 +57,15 @@ def _unset(value: Any) -> dict[Any, Any]:
     if isinstance(value, list | tuple | dict):
         parts = value.items() if isinstance(value, dict) else enumerate(value)
         return {key: inner for key, part in parts if (inner := _unset(part))}
-    if not _is_model(value) or value.__pydantic_root_model__:
+    if type(value) in JSON_TYPES or not _is_model(value) or value.__pydantic_root_model__:
         return {}
     excluded = _unset(vars(value))
-    for name, field in type(value).model_fields.items():
+    fields, given = type(value).__pydantic_fields__, value.model_fields_set
+    for name in fields.keys() - given:
+        field = fields[name]
         default = field.default_factory() if field.default_factory in (list, dict, set) else field.default
         is_tag = get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1
-        if name not in value.model_fields_set and not is_tag and (getattr(value, name, None) == default) is True:
+        if not is_tag and (getattr(value, name, None) == default) is True:
             excluded[name] = True
     return excluded
 
@@ -71,8 +73,16 @@ def _unset(value: Any) -> dict[Any, Any]:
 def fields_of(record: Any) -> dict[str, Any]:
     """The fields of a dataclass or model. Unlike `dataclasses.asdict`, it copies none of them."""
     if dataclasses.is_dataclass(record):
-        return {field.name: getattr(record, field.name) for field in dataclasses.fields(record)}
+        return {
+            name: getattr(record, name)
+            for name in _field_names(record if isinstance(record, type) else record.__class__)
+        }
     return {name: getattr(record, name) for name in type(record).model_fields} | (record.model_extra or {})
+
+
+@lru_cache(maxsize=1_024)
+def _field_names(dataclass: Any) -> tuple[str, ...]:
+    return tuple(field.name for field in dataclasses.fields(dataclass))
 
 
 class Serializer(NamedTuple):
