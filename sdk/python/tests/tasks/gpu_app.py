@@ -19,6 +19,15 @@ HOME = Path(os.environ["DEVICES"])
 CARDS = [int(entry.removeprefix("GPU-")) for entry in os.environ.get("CUDA_VISIBLE_DEVICES", "0,1,2,3").split(",")]
 
 
+def try_lock(stack, name):
+    file = stack.enter_context((HOME / name).open("w"))
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
 class Cuda:
     """A stand-in for `torch.cuda`. Its cache fills the card, and after an assert every operation fails."""
 
@@ -54,15 +63,6 @@ if "TORCH" in os.environ:
     sys.modules["torch"] = SimpleNamespace(cuda=cuda, Tensor=type("Tensor", (), {}))
 if "WARM_UP" in os.environ:
     cuda.look_up(0)
-
-
-def try_lock(stack, name):
-    file = stack.enter_context((HOME / name).open("w"))
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 @contextmanager

@@ -61,6 +61,15 @@ def test_an_unrecoverable_error_fails_one_job_and_replaces_the_process(lab):
     assert [job.result(TIMEOUT) for job in backlog][-1] != first
 
 
+def test_the_other_jobs_of_a_batch_survive_an_unrecoverable_error(lab):
+    bad, *others = [lab.look_up_many.submit(index) for index in range(-1, 3)]
+    lab.start("--task=look_up_many", "--offer=gpu=1", TORCH="")
+    for job in others:
+        job.result(TIMEOUT)
+    with pytest.raises(JobFailed, match="device-side assert"):
+        bad.result(TIMEOUT)
+
+
 def test_without_pytorch_the_driver_says_whether_an_error_is_unrecoverable(lab):
     lab.start("--task=launch", "--offer=gpu=1")
     first = lab.launch.submit(0).result(TIMEOUT)
