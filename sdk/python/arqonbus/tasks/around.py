@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any
 
 from ..errors import Invalid
-from ..worker.job import JobMessage
+from ..runtime.context import current
+from ..worker.current_job import current_job
+from ..worker.job import CANCEL_DELAY, JobMessage
 from . import django_connections
 from .event_loop import entered_on_loop, run_on_loop
 
@@ -27,7 +31,7 @@ def check_around(hook: Around) -> None:
         raise Invalid(f"around: {hook!r} must take one argument, the job", "INVALID", field="around") from None
 
 
-def wrapped(function: Function, hooks: Iterable[Around], current_job: Callable[[], JobMessage]) -> Function:
+def wrapped(function: Function, hooks: Iterable[Around]) -> Function:
     """Returns the function itself if there is no hook. The first hook is the outermost."""
     is_async = inspect.iscoroutinefunction(function)
     hooks = list(hooks)
@@ -37,17 +41,26 @@ def wrapped(function: Function, hooks: Iterable[Around], current_job: Callable[[
         function = partial(_call_to_its_end, function)
     for hook in reversed(hooks):
         decorate: Any = asynccontextmanager if inspect.isasyncgenfunction(hook) else contextmanager
-        function = (_async_within if is_async else _within)(decorate(hook), function, current_job)
+        function = (_async_within if is_async else _within)(decorate(hook), function)
     return function
 
 
+def run_returned(coroutine: Awaitable[Any]) -> Any:
+    """Awaits the coroutine that a plain function has returned, such as a decorator on an `async` one."""
+
+    async def limited() -> Any:
+        return await asyncio.wait_for(coroutine, current.get()[0].deadline + CANCEL_DELAY - time.monotonic())
+
+    return run_on_loop(wrapped(limited, ())())
+
+
 def _call_to_its_end(function: Function, /, *args: Any, **kwargs: Any) -> Any:
-    """A plain decorator on an `async` function returns its coroutine, which must run inside the hooks."""
+    """A returned coroutine must run inside the hooks."""
     value = function(*args, **kwargs)
-    return run_on_loop(value) if inspect.iscoroutine(value) else value
+    return run_returned(value) if inspect.iscoroutine(value) else value
 
 
-def _within(hook: Function, function: Function, current_job: Callable[[], JobMessage]) -> Function:
+def _within(hook: Function, function: Function) -> Function:
     def call(*args: Any, **kwargs: Any) -> Any:
         manager, failure = hook(current_job()), _Failure()
         if isinstance(manager, AbstractContextManager):
@@ -61,7 +74,7 @@ def _within(hook: Function, function: Function, current_job: Callable[[], JobMes
     return call
 
 
-def _async_within(hook: Function, function: Function, current_job: Callable[[], JobMessage]) -> Function:
+def _async_within(hook: Function, function: Function) -> Function:
     async def call(*args: Any, **kwargs: Any) -> Any:
         manager, failure = hook(current_job()), _Failure()
         if isinstance(manager, AbstractContextManager):

@@ -32,14 +32,12 @@ from ..runtime.dispatcher import outcome
 from ..runtime.waiting import blocking, run_blocking
 from ..values import arrays, codec
 from ..values.event import new_event
-from ..worker.current_job import current_job
 from ..worker.invocation import results_of
-from ..worker.job import CANCEL_DELAY, Execution, JobMessage, Retry, Unstarted
+from ..worker.job import Execution, JobMessage, Retry, Unstarted
 from ..worker.logs import log_failure
 from ..worker.subscription import Callee
-from .around import wrapped
+from .around import run_returned, wrapped
 from .calls import Call, TaskHandle
-from .event_loop import run_on_loop
 from .mapping import TaskMap
 from .signature import Arguments
 from .task import Task
@@ -57,7 +55,7 @@ Input = Arguments | _core.NewEvent | Retry
 class Handler:
     def __init__(self, task: Task[..., Any, Any]) -> None:
         self._task, self._signature = task, task._signature
-        self._function = wrapped(task.function, task.app._around.values(), current_job)
+        self._function = wrapped(task.function, task.app._around.values())
         self._first = next(iter(self._signature.names), None)
         self._is_batched = "batch_size" in task._options
         self.is_async = inspect.iscoroutinefunction(task.function)
@@ -74,7 +72,7 @@ class Handler:
         if (arguments := self._arguments_of(inputs)) is not None:
             value = self._signature.call(self._function, arguments)
             if inspect.iscoroutine(value):
-                value = run_on_loop(asyncio.wait_for(value, first.deadline + CANCEL_DELAY - time.monotonic()))
+                value = run_returned(value)
             # A job that fails for a refused event must not hand over.
             if first.sends is not None:
                 run_blocking(first.sends.confirm(blocking))

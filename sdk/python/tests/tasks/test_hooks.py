@@ -170,8 +170,29 @@ def test_a_plain_task_keeps_its_thread_inside_an_async_hook(app):
     assert [task.submit().result(TIMEOUT)] != threads
 
 
+@pytest.mark.parametrize("decorate", [lambda function: function, lambda function: lambda: function()])
+def test_a_hook_sees_the_timeout_of_an_async_task(app, decorate):
+    has_ended = threading.Event()
+
+    @app.around
+    def hook(job):
+        try:
+            yield
+        finally:
+            has_ended.set()
+
+    async def hang():
+        await asyncio.Event().wait()
+
+    task = app.task(decorate(hang), name=f"hang-{id(decorate)}", timeout=0.5)
+    app.start()
+    with pytest.raises(JobFailed):
+        task.submit().result(TIMEOUT)
+    assert has_ended.wait(TIMEOUT)
+
+
 def test_without_hooks_the_function_is_called_directly():
-    assert wrapped(plain_task, [], None) is plain_task
+    assert wrapped(plain_task, []) is plain_task
 
 
 @pytest.mark.parametrize("hook", [lambda job: None, contextmanager(plain_hook([])), lambda: (yield)])

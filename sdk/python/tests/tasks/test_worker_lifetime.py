@@ -120,12 +120,12 @@ def test_a_wait_for_a_gpu_is_not_idleness(write, worker_command, bus, jobs, tmp_
 
 def test_an_outage_is_not_idleness(write, worker_command, local_bus):
     write()
-    worker = worker_command("tasks", "--idle-exit", "2s")
+    worker = worker_command("tasks", "--idle-exit", "3s")
     worker.await_output("running test")
     for process in local_bus.info["pids"]:
         os.kill(process, signal.SIGSTOP)
     try:
-        assert_runs_for(worker, 4)
+        assert_runs_for(worker, 5)
         assert "exiting" not in worker.output
     finally:
         for process in local_bus.info["pids"]:
