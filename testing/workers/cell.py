@@ -39,6 +39,7 @@ class Cell(ExitStack):
         self._directory.mkdir()
         self._bus = self.enter_context(node.connect())
         self._server = node.url
+        self._attempts_max = None
         self._service = self.enter_context(Service(kind == "grpc"))
         self.issue_token(NEVER)
 
@@ -67,6 +68,7 @@ class Cell(ExitStack):
         command = f"timeout {NEVER} {shlex.quote(str(HERE / 'call-service'))} {port} {name}; exit $?"
         settings = {"kind": self.kind, "name": name, "lease": lease, "drain": drain, "timeout": timeout}
         settings |= {"server": self._server, "token_file": token_file, "port": port, "command": command}
+        settings["attempts_max"] = self._attempts_max
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ARQON")}
         environment |= {"ARQON_SERVER": self._server, "ARQON_TOKEN_FILE": token_file}
         with (self._directory / f"{name}.log").open("w") as log:
@@ -83,6 +85,7 @@ class Cell(ExitStack):
 
     def begin(self, *, attempts_max=None, exclusive=False, **times):
         """Creates the queue, starts A, and returns its call for job 1."""
+        self._attempts_max = attempts_max
         self._bus.create_topic(f"{self.kind}.jobs", attempts_max=attempts_max, exclusive=exclusive)
         self.start("A", **times)
         return self.submit(1)

@@ -111,7 +111,9 @@ def stop_on_exclusive_queue(cell):
     cell.workers["A"].send_signal(SIGTERM)
     cell.expect_exit()
     cell.start("B")
-    cell.finish(1, attempt=2)
+    # A's command may still run: Python leaves a gateway's commands alone, since one may switch hardware off.
+    cell.call(1, run=2).answer()
+    cell.expect_result(1, attempt=2)
 
 
 def crash(cell):
@@ -122,10 +124,11 @@ def crash(cell):
 
 
 def supervisor_crash(cell):
+    """The process that runs the job stops in an orderly way."""
     cell.begin()
     cell.start("B")
     cell.workers["A"].kill()
-    cell.finish(1, attempt=2)
+    cell.finish(1, run=2)
 
 
 def child_processes(cell):

@@ -52,4 +52,5 @@ elif settings.kind == "operator":
 else:
     app = App()
     function = call if settings.kind == "task" else call_async
+    options["retries"] = 0 if settings.attempts_max == 1 else 3
     app.task(name=settings.kind, timeout=settings.timeout, parallelism=2, **options)(function)
