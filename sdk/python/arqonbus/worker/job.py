@@ -273,6 +273,9 @@ class Execution:
             logger.warning("%s: %s", self, problem)
             self.job.retry(None, encodable(problem))
         elif isinstance(problem, Retry):
+            uses_attempt = not (isinstance(problem, Unstarted | Stopped) or self.is_lost or self.has_timed_out)
+            if uses_attempt and self.job.attempt >= self.subscription.attempts_max:
+                log_failure(problem, "%s has no attempt left for a retry, and is dead-lettered", self)
             problem._end(self.job)
         else:
             self._fail_or_retry(problem, is_logged=not is_skipped)

@@ -37,7 +37,7 @@ def log_failure(problem: BaseException, message: str, *arguments: object) -> Non
             f'  File "{frame.f_code.co_filename}", line {number}, in {frame.f_code.co_name}\n'
             for frame, number in traceback.walk_tb(handler_frames(problem))
         )
-        + f"  {type(problem).__name__} (the message is in the job's result)"
+        + f"  {type(problem).__name__} (message omitted, since it may contain job data)"
     )
     logger.handle(record)
 

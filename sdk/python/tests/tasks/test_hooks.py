@@ -213,3 +213,14 @@ def test_only_the_final_failure_is_an_error_and_logs_omit_its_message(app, caplo
     assert (retried.levelno, final.levelno) == (logging.WARNING, logging.ERROR)
     assert final.exc_info[1].args == ("personal",)
     assert "in fail" in caplog.text and "personal" not in caplog.text
+
+
+def test_a_retry_without_an_attempt_left_is_an_error(app, caplog):
+    @app.task
+    def insist() -> None:
+        raise Retry(0)
+
+    app.start()
+    with pytest.raises(JobFailed):
+        insist.submit().result(TIMEOUT)
+    assert [record.exc_info[0] for record in caplog.records if record.levelno == logging.ERROR] == [Retry]
