@@ -768,6 +768,8 @@ class Executor:
         """The error, if the bus has rejected the worker permanently."""
     def closed(self) -> Pending[None]:
         """Waits until it has stopped, holds no jobs, and has silenced its hardware."""
+    def next_probe(self) -> Pending[bool]:
+        """As `closed`, which gives `False`. After `True`, call it again, to show that no stuck handler holds the GIL."""
     def finish(self) -> Pending[None]:
         """Stops, waits as `closed`, and deregisters its operators."""
     def disarm(self) -> None:

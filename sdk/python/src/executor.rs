@@ -242,6 +242,17 @@ impl Executor {
         }))
     }
 
+    fn next_probe(&self) -> PyResult<Pending> {
+        let shared = self.shared.get()?.clone();
+        shared.shutdown.answered.notify_waiters();
+        Ok(Pending::new(async move {
+            tokio::select! {
+                () = shared.shutdown.probed.notified() => Ok(true),
+                () = shared.closed() => Ok(false),
+            }
+        }))
+    }
+
     fn finish(&self) -> PyResult<Pending> {
         let shared = self.shared.get()?.clone();
         shared.executor.stop();

@@ -115,7 +115,8 @@ class Run:
 
         def await_end() -> None:
             try:
-                self.executor.closed().wait()
+                while self.executor.next_probe().wait():
+                    pass
                 if (fatal_error := self.executor.fatal_error) is not None:
                     self.fail(fatal_error)
             finally:

@@ -17,7 +17,11 @@ use std::{
 
 use antidote::Mutex;
 use arqon_sdk::executor::Stage;
-use tokio::{io::AsyncReadExt, sync::watch, time::sleep};
+use tokio::{
+    io::AsyncReadExt,
+    sync::{Notify, watch},
+    time::sleep,
+};
 
 use super::Shared;
 use crate::{pending::within, process::Process, wakeup::AsyncSocket};
@@ -30,20 +34,32 @@ const REQUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 const FORCED_EXIT_GRACE: Duration = Duration::from_secs(1);
 /// Time to flush buffered events before a forced exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// If Python does not answer for this long, a stuck handler holds the GIL, and no other job can run.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Shutdown {
-    /// Otherwise a stuck handler only loses its slot.
+    /// Otherwise a stuck handler only loses its slot, unless it holds the GIL.
     exits_when_stuck: bool,
     is_stuck: AtomicBool,
     /// The signals that would end the process if the executor did not handle them.
     pub fatal_signals: Mutex<Vec<i32>>,
     pub disarmed: watch::Sender<bool>,
+    /// Asks Python to show that it still runs.
+    pub probed: Notify,
+    pub answered: Notify,
 }
 
 impl Shutdown {
     pub(super) fn new(exits_when_stuck: bool) -> Self {
         let disarmed = watch::Sender::new(false);
-        Self { exits_when_stuck, is_stuck: false.into(), fatal_signals: Mutex::default(), disarmed }
+        Self {
+            exits_when_stuck,
+            is_stuck: false.into(),
+            fatal_signals: Mutex::default(),
+            disarmed,
+            probed: Notify::new(),
+            answered: Notify::new(),
+        }
     }
 
     /// Whether a stuck handler has stopped the executor.
@@ -89,8 +105,13 @@ async fn stuck(shared: &Shared) {
                 );
             }
             (stuck, left) => {
-                tracing::warn!("handlers still running after their job_timeout: {stuck}; slots left: {left}")
+                tracing::warn!("handlers still running after their job_timeout: {stuck}; slots left: {left}");
             }
+        }
+        let answered = shared.shutdown.answered.notified();
+        shared.shutdown.probed.notify_one();
+        if within(PROBE_TIMEOUT, answered).await.is_none() {
+            break;
         }
     }
     shared.shutdown.is_stuck.store(true, Ordering::Relaxed);

@@ -101,6 +101,16 @@ def test_stuck_handler_fails_its_job_and_exits_the_process(start: Start, bus: Bu
     assert process.wait(30) == 1
 
 
+@pytest.mark.full
+def test_a_stuck_handler_that_holds_the_gil_ends_a_background_operators_process(
+    start: Start, bus: BusClient, jobs: str
+) -> None:
+    """Slow: Python has 20 s to show that it still runs."""
+    bus.submit(jobs, {})
+    program = PROGRAM.format(jobs=jobs, work=HOLD_LOCK, drain="", options=", job_timeout=0.5")
+    assert start(program.replace("bus.run_forever()", "bus.start(); sys.stdin.read()")).wait(55) == 1
+
+
 def test_handler_that_returns_late_does_not_exit_the_process(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     answered = threading.Event()
 
