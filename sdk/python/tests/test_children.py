@@ -134,7 +134,8 @@ child.join()
     with bus.worker(jobs) as worker:
         job = worker.next(timeout=30)
         assert job is not None
-        assert job.attempt == 1
+        # The child has not closed its worker, so the job may have caused its exit.
+        assert job.attempt == 2
 
 
 def test_a_forked_child_has_no_connection_or_lock_of_its_parent(script: Start, topic: str) -> None:

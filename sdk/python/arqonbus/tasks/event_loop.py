@@ -11,10 +11,13 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import Context, copy_context
 from typing import Any, TypeVar
 
+from ..runtime.locks import new_lock
+from ..runtime.threads import set_origin
+
 T = TypeVar("T")
 
 _loops: dict[int, asyncio.AbstractEventLoop] = {}
-_lock = threading.Lock()
+_lock = new_lock()
 
 
 def event_loop() -> asyncio.AbstractEventLoop:
@@ -22,8 +25,14 @@ def event_loop() -> asyncio.AbstractEventLoop:
     with _lock:
         if (process := os.getpid()) not in _loops:
             _loops[process] = asyncio.new_event_loop()
-            threading.Thread(target=_loops[process].run_forever, name="arqonbus-tasks", daemon=True).start()
+            threading.Thread(target=_run, args=(_loops[process],), name="arqonbus-tasks", daemon=True).start()
         return _loops[process]
+
+
+def _run(loop: asyncio.AbstractEventLoop) -> None:
+    # The first use may be by a replayed job, whose limits must not apply to the others.
+    set_origin(threading.current_thread(), None)
+    loop.run_forever()
 
 
 def run_on_loop(awaitable: Awaitable[T]) -> T:

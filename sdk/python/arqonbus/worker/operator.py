@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import copy_context
 from datetime import timedelta
 from difflib import get_close_matches
-from functools import cached_property, partial
+from functools import partial
 from inspect import iscoroutinefunction
 from numbers import Real
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypedDict, Unpack, overload
@@ -19,6 +19,7 @@ from ..errors import Invalid
 from ..hardware.silence import SilenceHook, check_hook
 from ..runtime.connection import Connection, logger
 from ..runtime.context import current
+from ..runtime.locks import cached_property
 from ..runtime.signals import is_main_task, stop_handlers
 from ..runtime.waiting import Wait, blocking, run_blocking
 from ..values.event import Seconds, seconds
