@@ -13,12 +13,37 @@ from typing import Any
 from ..errors import Invalid
 from ..runtime.context import current
 from ..worker.current_job import current_job
-from ..worker.job import CANCEL_DELAY, JobMessage
+from ..worker.job import CANCEL_DELAY, Execution, JobMessage, JobOver, Retry, Stopped
 from . import django_connections
 from .event_loop import entered_on_loop, run_on_loop
 
 Around = Callable[[JobMessage], Iterator[object] | AsyncIterator[object]]
 Function = Callable[..., Any]
+
+
+class ResultDiscarded(JobOver):
+    """What a hook sees if the task has returned too late, so that it commits nothing."""
+
+    def __init__(self, end: Retry) -> None:
+        super().__init__(f"the task's result is discarded: {end}", "JOB_OVER")
+        self.end = end
+
+
+def late_end(execution: Execution) -> Retry | None:
+    """How the job ends if it is too late for a result. The function may have returned early."""
+    if execution.is_lost or execution.has_timed_out:
+        return Retry(reason="the job was cancelled, timed out or lost its lease")
+    return None
+
+
+def _discarded_end() -> Retry | None:
+    """A batch goes on while any of its jobs needs it."""
+    if not (unfinished := [execution for execution in current.get() if not execution.has_result]):
+        return None
+    first = unfinished[0]
+    if first.run.queues[first.subscription.topic].core.is_overdue:
+        return Stopped()
+    return late_end(first) if all(map(late_end, unfinished)) else None
 
 
 def check_around(hook: Around) -> None:
@@ -90,7 +115,10 @@ def _async_within(hook: Function, function: Function) -> Function:
 
 
 class _Failure:
-    """Keeps the function's exception. Its job has no result, so it fails even if a hook swallows that."""
+    """Keeps the function's exception. Its job has no result, so it fails even if a hook swallows that.
+
+    It raises one if the function has returned too late.
+    """
 
     problem: BaseException
 
@@ -100,3 +128,6 @@ class _Failure:
     def __exit__(self, _kind: object, problem: BaseException | None, _traceback: object) -> None:
         if problem is not None:
             self.problem = problem
+        elif (end := _discarded_end()) is not None:
+            self.problem = ResultDiscarded(end)
+            raise self.problem

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+import traceback
 from collections.abc import Awaitable, Iterator
 from concurrent import futures
 from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import Context, copy_context
 from typing import Any, TypeVar
 
+from ..runtime.connection import logger
+from ..runtime.context import current
 from ..runtime.locks import new_lock
 from ..runtime.threads import set_origin
 
@@ -32,7 +35,23 @@ def event_loop() -> asyncio.AbstractEventLoop:
 def _run(loop: asyncio.AbstractEventLoop) -> None:
     # The first use may be by a replayed job, whose limits must not apply to the others.
     set_origin(threading.current_thread(), None)
-    loop.run_forever()
+    process = os.getpid()
+    while os.getpid() == process:
+        try:
+            loop.run_forever()
+        except (SystemExit, KeyboardInterrupt) as problem:
+            _fail_job_of(problem)
+
+
+def _fail_job_of(problem: BaseException) -> None:
+    """asyncio lets an exit end the loop. Only the traceback shows which subtask or callback has raised it."""
+    owners = (frame.f_locals.get("self") for frame, _ in traceback.walk_tb(problem.__traceback__))
+    handle: Any = next((owner for owner in owners if isinstance(owner, asyncio.Handle)), None)
+    executions = () if handle is None else handle._context.get(current, ())
+    if executions and (first := executions[0]).subscription.is_async and not first.has_returned:
+        first.run.loop_calls.abort(first, problem)
+    else:
+        logger.error("an asyncio task or callback raised %s; the event loop goes on", type(problem).__name__)
 
 
 def run_on_loop(awaitable: Awaitable[T]) -> T:

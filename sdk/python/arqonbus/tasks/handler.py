@@ -36,7 +36,7 @@ from ..worker.invocation import results_of
 from ..worker.job import Execution, JobMessage, Retry, Unstarted
 from ..worker.logs import log_failure
 from ..worker.subscription import Callee
-from .around import run_returned, wrapped
+from .around import ResultDiscarded, late_end, run_returned, wrapped
 from .calls import Call, TaskHandle
 from .mapping import TaskMap
 from .signature import Arguments
@@ -70,9 +70,12 @@ class Handler:
         inputs = self._inputs(executions)
         first, value = executions[0], None
         if (arguments := self._arguments_of(inputs)) is not None:
-            value = self._signature.call(self._function, arguments)
-            if inspect.iscoroutine(value):
-                value = run_returned(value)
+            try:
+                value = self._signature.call(self._function, arguments)
+                if inspect.iscoroutine(value):
+                    value = run_returned(value)
+            except ResultDiscarded as discarded:
+                return self._discard(inputs, discarded.end)
             # A job that fails for a refused event must not hand over.
             if first.sends is not None:
                 run_blocking(first.sends.confirm(blocking))
@@ -84,7 +87,10 @@ class Handler:
         may_join = self._is_batched or first.job.event._header(JOIN_HEADER) is not None
         inputs = await _in_thread(self._inputs, executions) if may_join else self._inputs(executions)
         if (arguments := self._arguments_of(inputs)) is not None:
-            value = await self._signature.call(self._function, arguments)
+            try:
+                value = await self._signature.call(self._function, arguments)
+            except ResultDiscarded as discarded:
+                return self._discard(inputs, discarded.end)
             if first.sends is not None:
                 await first.sends.confirm(outcome)
         if self._is_batched or isinstance(value, Call):
@@ -135,10 +141,13 @@ class Handler:
             ends[index] = own if isinstance(own, BaseException) else self._result(executions[index], own)
         return ends
 
+    def _discard(self, inputs: list[Input], end: Retry) -> object:
+        return [end if isinstance(own, dict) else own for own in inputs] if self._is_batched else end
+
     def _result(self, execution: Execution, value: Any) -> object:
-        if execution.is_lost or execution.has_timed_out:
-            # The function may have returned early, and the job must start no further step.
-            return Retry(reason="the job was cancelled, timed out or lost its lease")
+        if (end := late_end(execution)) is not None:
+            # The job must start no further step.
+            return end
         try:
             if type(value) not in codec.JSON_TYPES:
                 if isinstance(value, Call):

@@ -22,7 +22,7 @@ READY = b"R"
 RETIRING = b"X"
 """A call is stuck. The replacement starts at once."""
 SPENT = b"M"
-"""It has reached `--max-jobs`. The replacement starts after its exit, so that the two never add up their memory."""
+"""It has reached `--max-jobs`, or CUDA is broken. The replacement waits briefly for its exit, to save memory."""
 IDLE, BUSY = b"I", b"B"
 """Whether it has been idle for the time of `--idle-exit`."""
 DRAINED = b"D"
@@ -33,6 +33,8 @@ STOP = b"S"
 """Take no more jobs. Running ones have the drain time."""
 FINISH = b"F"
 """Take no more jobs. Running ones have all their time."""
+OVERLAPS, ALONE = b"O", b"A"
+"""Whether a process that it replaces still runs."""
 
 POLL_SECONDS = 0.1
 PROBE_INTERVAL_MAX = 10.0
@@ -56,6 +58,9 @@ class Lifetime:
         """Of running calls."""
         self._busy_at = 0.0
         self._is_idle = False
+        self._is_spent = False
+        self._overlaps = False
+        self._time_left = math.inf
 
     @property
     def counts_calls(self) -> bool:
@@ -67,6 +72,7 @@ class Lifetime:
         `finish` stops the taking of jobs, from any thread, and sets no deadline for those that run.
         """
         self._finish = finish
+        self._receive()
         self._note_busy()
         self.notify(READY)
         if self._idle_seconds is not None:
@@ -79,36 +85,53 @@ class Lifetime:
 
     def time_left(self) -> float:
         """For running jobs: the drain time after a request to stop, and none once the supervisor has died."""
+        self._receive()
+        return min(self._time_left, self._drain if stop_handlers.total else math.inf)
+
+    def _receive(self) -> None:
         if not select.select([self._supervisor], [], [], 0)[0]:
-            return self._drain if stop_handlers.total else math.inf
+            return
         message = b""
         with suppress(OSError):
             message = self._supervisor.recv(1)
         if message == FINISH:
             self._finish()
-            return math.inf
-        if message == STOP and not stop_handlers.total:
-            logger.info("stopping; waiting for running jobs to finish")
-        return self._drain if message == STOP else 0.0
+        elif message in (OVERLAPS, ALONE):
+            self._overlaps = message == OVERLAPS
+            self._retire_if_spent()
+        elif message == STOP:
+            if not stop_handlers.total:
+                logger.info("stopping; waiting for running jobs to finish")
+            self._time_left = self._drain
+        else:
+            self._time_left = 0.0
 
     def count_call(self, _job: object) -> Iterator[None]:
         """A hook for `App.around`."""
         with self._lock:
             self._call_count += 1
-            before = self._job_count
             self._job_count += len(current.get())
-            is_spent = before < (self._job_count_max or 0) <= self._job_count
         self._note_busy()
-        if is_spent:
-            logger.info("this process has reached --max-jobs; it finishes its jobs and is replaced")
-            self.notify(SPENT)
-            self._finish()
+        self._retire_if_spent()
         try:
             yield
         finally:
             with self._lock:
                 self._call_count -= 1
                 self._busy_at = time.monotonic()
+            self._retire_if_spent()
+
+    def _retire_if_spent(self) -> None:
+        """While its predecessor runs, it retires only between calls. Long jobs would otherwise pile up processes."""
+        if self._job_count_max is None or self._job_count < self._job_count_max:
+            return
+        with self._lock:
+            if self._is_spent or (self._overlaps and self._call_count):
+                return
+            self._is_spent = True
+        self._finish()
+        self.notify(SPENT)
+        logger.info("this process has reached --max-jobs; it finishes its jobs and is replaced")
 
     def _note_busy(self) -> None:
         with self._lock:

@@ -18,7 +18,7 @@ from ..runtime.connection import logger
 from ..worker.running import Run
 from .app import App
 from .event_loop import event_loop
-from .lifetime import DRAINED, POLL_SECONDS, RETIRING, Lifetime
+from .lifetime import DRAINED, POLL_SECONDS, RETIRING, SPENT, Lifetime
 from .release import apply_when_live
 from .running import THREAD_COUNT, open_run, prepare
 from .takeover import take_over_when_alone
@@ -56,6 +56,7 @@ def serve(app: App, arguments: Namespace, lifetime: Lifetime, member: Member | N
         cuda.release_cache()
     # If one call hangs, the others may still take their time. `_watch` applies the drain time of a stop.
     run = open_run(app, queues, lambda queue: queue.default.job_timeout + arguments.drain, is_background=False)
+    run.has_drain_limit = False
     with run.signals(True, 0):
         try:
             logger.info("running %s", ", ".join(f"{task.name}@{task.version}" for task in queues))
@@ -73,14 +74,17 @@ def serve(app: App, arguments: Namespace, lifetime: Lifetime, member: Member | N
 def _watch(run: Run, lifetime: Lifetime) -> None:
     """Passes the supervisor's requests on, until the run has stopped."""
     executor, deadline = run.executor, math.inf
-    is_closed, is_retiring = False, False
+    is_closed, is_retiring, is_broken = False, False, False
     while not is_closed:
         with suppress(TimedOut):
             executor.closed().wait(POLL_SECONDS)
             is_closed = True
         deadline = min(deadline, time.monotonic() + lifetime.time_left())
         if deadline < math.inf:
+            run.has_drain_limit = True
             executor.stop()
+        if not is_broken and (is_broken := isinstance(run.failure, cuda.Broken)):
+            lifetime.notify(SPENT)
         if not is_retiring and (is_retiring := executor.is_stuck):
             logger.error("a task still runs after its timeout; this process finishes its other jobs and is replaced")
             lifetime.notify(RETIRING)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import signal
 import socket
@@ -18,7 +19,7 @@ from ..capacity.capacity import Capacity
 from ..capacity.member import Member
 from ..capacity.pool import Pool
 from ..runtime.process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, held_by_reaper, terminal_mark
-from .lifetime import BUSY, DRAINED, FINISH, IDLE, POLL_SECONDS, READY, RETIRING, SPENT, STOP
+from .lifetime import ALONE, BUSY, DRAINED, FINISH, IDLE, OVERLAPS, POLL_SECONDS, READY, RETIRING, SPENT, STOP
 from .sources import Sources
 
 # From sysexits.h. The `os` module of Windows lacks them.
@@ -28,6 +29,8 @@ EX_CONFIG = 78
 SOCKET_VARIABLE = "ARQONBUS_SUPERVISOR_FD"
 MEMBER_VARIABLE = "ARQONBUS_POOL_MEMBER"
 RESTART_DELAY = 1.0
+SPENT_GRACE = 2.0
+"""Seconds for which a replacement waits for the jobs of a spent process. They may be waiting for the replacement."""
 EXIT_GRACE = 15.0
 """Seconds after the drain time until a process is killed."""
 
@@ -70,7 +73,10 @@ class Child:
         self.socket, theirs = socket.socketpair()
         self.socket.setblocking(False)
         self.messages: set[bytes] = set()
+        self.index = index
         self.started = time.monotonic()
+        self._spent_at = math.inf
+        self._overlaps = False
         mark = terminal_mark()
         self._members = members
         with theirs:
@@ -99,6 +105,8 @@ class Child:
                 self.messages.add(message)
                 if message == BUSY:
                     self.messages.discard(IDLE)
+                elif message == SPENT:
+                    self._spent_at = min(self._spent_at, time.monotonic())
         if code is not None and self.socket.fileno() != -1:
             self.socket.close()
             if DRAINED not in self.messages:
@@ -107,6 +115,17 @@ class Child:
             if self._members is not None:
                 self._members.remove(self._member)
         return code
+
+    @property
+    def needs_replacement(self) -> bool:
+        """Although it still runs. One that has ended its jobs has the time to clean up."""
+        grace = EXIT_GRACE if DRAINED in self.messages else SPENT_GRACE
+        return RETIRING in self.messages or time.monotonic() > self._spent_at + grace
+
+    def set_overlap(self, overlaps: bool) -> None:
+        if overlaps != self._overlaps:
+            self._overlaps = overlaps
+            self.send(OVERLAPS if overlaps else ALONE)
 
     def send(self, message: bytes) -> None:
         with suppress(OSError):
@@ -159,9 +178,11 @@ class Processes:
         for index, child in enumerate(self._children):
             code = child.poll()
             self._has_run |= READY in child.messages
-            if not (signals or self._is_finishing) and (code is not None or RETIRING in child.messages):
+            if not (signals or self._is_finishing) and (code is not None or child.needs_replacement):
                 self._replace(index, code)
         self._retired = [child for child in self._retired if child.poll() is None]
+        for child in self._children:
+            child.set_overlap(any(retired.index == child.index for retired in self._retired))
         if not (self._is_finishing or self._retired) and all(IDLE in child.messages for child in self._children):
             _say("no job has come for the time of --idle-exit; exiting")
             self._is_finishing = True

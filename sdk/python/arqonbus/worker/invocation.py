@@ -32,6 +32,8 @@ Returned = list[object] | BaseException
 class Invocation:
     is_expired = False
     """Set by the event loop when it cancels the call at its timeout."""
+    exit: BaseException | None = None
+    """Set by the event loop when it cancels the call because one of its subtasks or callbacks has tried to exit."""
 
     def __init__(self, run: Run, call: _core.Call, claim: Claim | None) -> None:
         self._run = run
@@ -60,6 +62,9 @@ class Invocation:
         if os.getpid() != self._run.process:
             exit_child(returned)
         first.has_returned = True
+        if self._run.is_closed:
+            # Its jobs have been requeued, and it may have failed of a clean-up.
+            returned = Stopped()
         if first.subprocesses is not None:
             returned = await first.subprocesses.finish(returned)
         if self.subscription.batch_size or not isinstance(returned, list):
@@ -100,6 +105,8 @@ class Invocation:
             current_replay.reset(scope)
 
     def _cause_of(self, cancellation: asyncio.CancelledError) -> BaseException:
+        if self.exit is not None:
+            return self.exit
         if self.is_expired:
             # This becomes the job's error if the executor's timer is late.
             timeout = TimeoutError(f"the handler did not end within {self.subscription.job_timeout:g} s")

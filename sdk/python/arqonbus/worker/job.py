@@ -16,6 +16,7 @@ from ..client.reports import JobProgress, Reporting, encodable
 from ..client.sends import Sends
 from ..errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
 from ..hardware.pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
+from ..runtime import threads
 from ..runtime.connection import WARNING_INTERVAL, logger
 from ..runtime.context import current
 from ..runtime.dispatcher import outcome
@@ -139,6 +140,8 @@ class Execution:
     """Set on the first job of a call once the handler has ended. Tasks that it created may still have its context."""
     tests_effects = False
     """Whether the handler has asked if its job is replayed."""
+    has_seen_stop = False
+    """Whether `is_stopping` has told the handler that it will be cut off."""
     _receipt: _core.Receipt | None = None
     _has_published = False
     """Whether the handler has tried to publish a result."""
@@ -272,6 +275,8 @@ class Execution:
         elif isinstance(problem, PulseInterrupted):
             logger.warning("%s: %s", self, problem)
             self.job.retry(None, encodable(problem))
+        elif isinstance(problem, Retry) and self.has_seen_stop and not self.subscription.runs_at_most_once:
+            self.job.postpone(problem.delay or 0.0)
         elif isinstance(problem, Retry):
             uses_attempt = not (isinstance(problem, Unstarted | Stopped) or self.is_lost or self.has_timed_out)
             if uses_attempt and self.job.attempt >= self.subscription.attempts_max:
@@ -443,8 +448,16 @@ class MessageBase(Reporting):
 
     @property
     def is_stopping(self) -> bool:
-        """The worker has begun to stop. A long handler can save its state and raise `Retry`, or run until it is requeued."""
-        return isinstance(self._execution, Execution) and self._execution.job.is_stopping
+        """The worker stops, and requeues this job at the end of the drain.
+
+        A long handler can save its state and raise `Retry`, which then uses no attempt.
+        """
+        own = self._execution
+        if not (isinstance(own, Execution) and own.run.has_drain_limit and own.job.is_stopping):
+            return False
+        for execution in (own, *threads.starters()):
+            execution.has_seen_stop = True
+        return True
 
     def __repr__(self) -> str:
         return f"JobMessage({self._execution}, attempt={self.attempt})"

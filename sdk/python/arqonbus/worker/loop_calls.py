@@ -13,7 +13,7 @@ from .. import _core
 from ..capacity.claims import Claim
 from ..runtime.dispatcher import outcome
 from .invocation import Invocation
-from .job import CANCEL_DELAY
+from .job import CANCEL_DELAY, Execution
 
 if TYPE_CHECKING:
     from .running import Run
@@ -85,6 +85,13 @@ class LoopCalls:
                 task.cancel()
             elif first.deadline < self._due:
                 self._set_timer(first.deadline)
+
+    def abort(self, execution: Execution, problem: BaseException) -> None:
+        """Cancels the call of this job, which then fails with `problem`."""
+        for invocation, task in self._tasks.items():
+            if execution in invocation.executions:
+                invocation.exit = problem
+                task.cancel()
 
     @property
     def is_idle(self) -> bool:

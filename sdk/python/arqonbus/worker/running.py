@@ -37,6 +37,10 @@ class Run:
     closes_last = True
     """Workers need the registration until their pulses are closed."""
 
+    has_drain_limit = True
+    """Whether a stop cuts the running jobs off. A process that only retires lets them finish."""
+    is_closed = False
+
     loop_calls: LoopCalls
     """Set by `start`, if it is given a loop."""
 
@@ -148,6 +152,7 @@ class Run:
         try:
             await wait(self.executor.finish())
         finally:
+            self.is_closed = True
             self.executor.disarm()
             running_workers.discard(self)
             self.connection.resources.discard(self)

@@ -74,6 +74,7 @@ class Subscription:
         self.results_topic = queue.results_topic
         self.attempts_max = queue.attempts_max
         self.is_exclusive = queue.exclusive
+        self.runs_at_most_once = queue.exclusive or queue.attempts_max == 1
         self.app_version = registration.app_version
         """The jobs that the handler submits are pinned to it."""
         self.group: str = options.get("group") or registration.fields["operator_type"]

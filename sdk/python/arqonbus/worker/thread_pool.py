@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from contextvars import Context
 from typing import TYPE_CHECKING
 
 from .. import _core
@@ -81,4 +82,5 @@ def run_calls(run: Run, call: _core.Call | None, lane: _core.Lane | None, claim:
     """Runs `call` in this thread, and those that follow it without a wait."""
     while call is not None:
         run.call_count += 1
-        call = run_blocking(Invocation(run, call, claim).run(lane))
+        # A copy of another context would share its mutable values, such as the precision of `decimal`.
+        call = Context().run(run_blocking, Invocation(run, call, claim).run(lane))

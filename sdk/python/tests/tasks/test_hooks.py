@@ -1,15 +1,19 @@
 """`App.setup` and `App.around`, in this process."""
 
 import asyncio
+import decimal
 import functools
 import logging
+import queue
+import sys
 import threading
+import time
 from contextlib import contextmanager
 from contextvars import ContextVar
 
 import pytest
 
-from arqonbus import Invalid, JobFailed, Retry
+from arqonbus import Invalid, JobFailed, JobOver, Retry, current_job
 from arqonbus.tasks.around import wrapped
 
 TIMEOUT = 60
@@ -224,3 +228,66 @@ def test_a_retry_without_an_attempt_left_is_an_error(app, caplog):
     with pytest.raises(JobFailed):
         insist.submit().result(TIMEOUT)
     assert [record.exc_info[0] for record in caplog.records if record.levelno == logging.ERROR] == [Retry]
+
+
+def test_each_call_has_fresh_context_variables(app):
+    @app.task(parallelism=1)
+    def change() -> tuple[str, int]:
+        before = variable.get(), decimal.getcontext().prec
+        variable.set("changed")
+        decimal.getcontext().prec = 2
+        return before
+
+    app.setup(decimal.getcontext)
+    app.start()
+    assert [change.submit().result(TIMEOUT) for _ in range(3)] == [("unset", 28)] * 3
+
+
+@pytest.mark.parametrize("where", ["subtask", "callback"])
+def test_an_exit_on_the_event_loop_fails_only_its_job(app, where):
+    async def interrupt():
+        raise KeyboardInterrupt
+
+    @app.task
+    async def leave(is_leaving: bool) -> int:
+        if is_leaving and where == "subtask":
+            await asyncio.gather(interrupt())
+        elif is_leaving:
+            asyncio.get_running_loop().call_soon(sys.exit, 2)
+            await asyncio.Event().wait()
+        return 1
+
+    app.start()
+    with pytest.raises(JobFailed, match="KeyboardInterrupt" if where == "subtask" else "SystemExit"):
+        leave.submit(True).result(TIMEOUT)
+    assert leave.submit(False).result(TIMEOUT) == 1
+
+
+@pytest.mark.parametrize("cause", ["timeout", "cancel"])
+def test_a_hook_sees_an_exception_if_the_task_returns_too_late(app, cause):
+    seen, started, release = queue.Queue(), threading.Event(), threading.Event()
+
+    @app.around
+    def transaction(job):
+        try:
+            seen.put((yield))
+        except JobOver as problem:
+            seen.put(problem)
+
+    @app.task(timeout=0.3 if cause == "timeout" else TIMEOUT)
+    def late() -> int:
+        started.set()
+        release.wait(TIMEOUT)
+        while cause == "cancel" and not current_job().is_lost:
+            time.sleep(0.05)
+        return 1
+
+    app.start()
+    job = late.submit()
+    assert started.wait(TIMEOUT)
+    if cause == "cancel":
+        job.cancel()
+    with pytest.raises(JobFailed):
+        job.result(TIMEOUT)
+    release.set()
+    assert isinstance(seen.get(timeout=TIMEOUT), JobOver)

@@ -80,15 +80,91 @@ def test_max_jobs_replaces_a_process_without_using_attempts(write, worker_comman
     worker = worker_command("tasks", "--max-jobs", "2", "--drain", "0")
     worker.await_output("reached --max-jobs")
     # The last job outlasts the drain time, and the replacement's set-up fails at first.
-    assert_runs_for(worker, 1)
     (tmp_path / "down").touch()
-    (tmp_path / "go").touch()
     worker.await_output("a set-up failed")
+    (tmp_path / "go").touch()
+    worker.await_output("cleaned up", 2)
     (tmp_path / "down").unlink()
     processes, attempts = zip(*(job.result(TIMEOUT).json() for job in submitted))
     assert (sorted(Counter(processes).values()), set(attempts)) == ([1, 2, 2], {1})
     assert worker.stop() == 0
-    assert re.fullmatch("(set upcleaned up)+", "".join(re.findall("set up|cleaned up", worker.output)))
+
+
+def test_a_replacement_waits_for_the_clean_up_after_short_jobs(write, worker_command, bus, jobs):
+    write(options="parallelism=1")
+    submitted = [bus.submit(jobs, {}) for _ in range(2)]
+    worker = worker_command("tasks", "--max-jobs", "1")
+    assert len({job.result(TIMEOUT).json()[0] for job in submitted}) == 2
+    assert re.findall("set up|cleaned up", worker.output)[:3] == ["set up", "cleaned up", "set up"]
+
+
+def test_a_spent_process_is_not_stopping_and_may_wait_for_its_replacement(write, worker_command, bus, jobs):
+    write("""
+@app.task(name="NAME-parent")
+def parent() -> bool:
+    run.submit().result()
+    return current_job().is_stopping
+""")
+    bus.create_topic(parents := jobs.replace(".jobs", "-parent.jobs"))
+    worker_command("tasks", "--max-jobs", "1")
+    assert bus.submit(parents, {}).result(TIMEOUT).json() is False
+
+
+def test_long_jobs_do_not_pile_up_spent_processes(write, worker_command, bus, jobs, tmp_path):
+    write(options="parallelism=1")
+    submitted = [bus.submit(jobs, {"after": "go"}) for _ in range(3)]
+    worker = worker_command("tasks", "--max-jobs", "1")
+    worker.await_output("started", 2)
+    assert_runs_for(worker, 1)
+    assert worker.output.count("reached --max-jobs") == 1
+    (tmp_path / "go").touch()
+    assert [job.result(TIMEOUT).json()[1] for job in submitted] == [1, 1, 1]
+
+
+def test_a_checkpoint_at_a_stop_uses_no_attempt(write, worker_command, bus, jobs):
+    write("""
+from arqonbus import Retry
+
+@app.around
+def checkpoint(job):
+    print("waiting")
+    while not (job.is_stopping or "RESUMED" in os.environ):
+        time.sleep(0.05)
+    if job.is_stopping:
+        raise Retry
+    yield
+""")
+    job, worker = bus.submit(jobs, {}), worker_command("tasks")
+    worker.await_output("waiting")
+    assert worker.stop() == 0
+    worker_command("tasks", RESUMED="1")
+    assert job.result(TIMEOUT).json()[1] == 1
+
+
+@pytest.mark.parametrize("then", ["pass", "raise KeyError"])
+def test_a_task_that_outlasts_the_drain_commits_nothing_and_logs_no_error(write, worker_command, bus, jobs, then):
+    write(f"""
+@app.setup
+def release():
+    yield
+    pathlib.Path("go").touch()
+    wait_for("ended")
+    time.sleep(0.3)
+
+@app.around
+def transaction(job):
+    try:
+        yield
+        print("committed")
+    finally:
+        pathlib.Path("ended").touch()
+        {then}
+""")
+    bus.submit(jobs, {"after": "go"})
+    worker = worker_command("tasks", "--drain", "0")
+    worker.await_output("started")
+    assert worker.stop() == 0
+    assert "committed" not in worker.output and "ERROR" not in worker.output
 
 
 def test_idle_exit_waits_for_all_processes(write, worker_command, bus, jobs, tmp_path):
