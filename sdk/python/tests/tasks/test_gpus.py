@@ -61,6 +61,15 @@ def test_an_unrecoverable_error_fails_one_job_and_replaces_the_process(lab):
     assert [job.result(TIMEOUT) for job in backlog][-1] != first
 
 
+def test_the_replacement_after_an_unrecoverable_error_does_not_wait_for_a_long_job(lab):
+    lab.start("--task=hold", "--task=launch", "--offer=gpu=2")
+    lab.occupy("long")
+    with pytest.raises(JobFailed, match="CUDA error 700"):
+        lab.launch.submit(700).result(TIMEOUT)
+    wait_until(lambda: lab.logs[0].read_text().count("] running ") == 2)
+    (lab.home / "long").unlink()
+
+
 def test_the_other_jobs_of_a_batch_survive_an_unrecoverable_error(lab):
     bad, *others = [lab.look_up_many.submit(index) for index in range(-1, 3)]
     lab.start("--task=look_up_many", "--offer=gpu=1", TORCH="")
