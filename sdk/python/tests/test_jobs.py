@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
@@ -247,14 +248,18 @@ def test_close_requeues_running_jobs(bus: BusClient, jobs: str) -> None:
         again.ack()
 
 
-def test_closing_after_an_exception_uses_an_attempt(bus: BusClient, jobs: str) -> None:
+@pytest.mark.parametrize("closes", [closing, lambda worker: worker])
+@pytest.mark.parametrize(("kind", "attempt"), [(KeyError, 2), (KeyboardInterrupt, 1)])
+def test_closing_uses_an_attempt_after_an_error_and_none_after_ctrl_c(
+    bus: BusClient, jobs: str, closes: Any, kind: type[BaseException], attempt: int
+) -> None:
     bus.submit(jobs, b"")
-    with pytest.raises(KeyError), closing(bus.worker(jobs)) as worker:
+    with pytest.raises(kind), closes(bus.worker(jobs)) as worker:
         job = worker.next()
-        raise KeyError(job)
+        raise kind(job)
     with bus.worker(jobs) as other:
         again = other.next()
-        assert again is not None and again.attempt == 2
+        assert again is not None and again.attempt == attempt
 
 
 def test_a_loop_that_keeps_its_last_job_gets_the_next(bus: BusClient, jobs: str) -> None:

@@ -42,7 +42,7 @@ from ..sweeps.sweep import AsyncSweep
 from ..values import arrays
 from ..values.event import EventOptions, JobOptions, Payload, Seconds, new_event, seconds, start_of
 from ..values.tables import Table
-from ..worker.leases import JobBase, is_orderly_stop, labels_of
+from ..worker.leases import JobBase, is_interrupted, is_orderly_stop, labels_of
 from ..worker.operator import AsyncOperatorMixin
 from .sync import compaction_of, retention_of
 
@@ -268,7 +268,7 @@ class AsyncWorker(AsyncSource[AsyncJob]):
         return await outcome(self._core.close(seconds(grace), is_orderly_stop()))
 
     def _close_operation(self) -> _core.Pending[Any]:
-        return self._core.close(0.0, False)
+        return self._core.close(0.0, is_interrupted())
 
 
 class AsyncBusClient(

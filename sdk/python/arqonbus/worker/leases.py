@@ -189,12 +189,17 @@ class Worker(Source[Job]):
         return self._core.close(seconds(grace), is_orderly_stop()).wait()
 
     def _close_operation(self) -> _core.Pending[Any]:
-        return self._core.close(0.0, False)
+        return self._core.close(0.0, is_interrupted())
 
 
 def is_orderly_stop() -> bool:
     """In a `finally` block, a running job may have caused the exception. Without an attempt, it would do so for ever."""
     return not isinstance(sys.exception(), Exception)
+
+
+def is_interrupted() -> bool:
+    """Of the ends of a `with` block or a process, only Ctrl-C is certainly no job's fault."""
+    return isinstance(sys.exception(), KeyboardInterrupt)
 
 
 def labels_of(labels: Sequence[str]) -> list[str]:
