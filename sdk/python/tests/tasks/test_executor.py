@@ -43,12 +43,14 @@ def socket_count(pid):
 @pytest.mark.parametrize("flags", [(), ("--concurrency=4",)])
 def test_threads_and_sockets_do_not_grow_with_the_tasks(worker_command, bus, topic, tmp_path, task_count, flags):
     (tmp_path / "tasks.py").write_text(MANY_TASKS)
+    queues = [bus.create_topic(f"t{number}-{topic}.jobs").name for number in range(task_count)]
     worker = worker_command("tasks:app", *flags, COUNT=str(task_count), NAME=topic)
     worker.await_output(" running ")
-    jobs = [bus.submit(f"t{number}-{topic}.jobs", {}) for number in range(task_count)]
+    jobs = [bus.submit(queue, {}) for queue in queues]
     [pid] = {job.result(TIMEOUT).json() for job in jobs}
-    assert len(os.listdir(f"/proc/{pid}/task")) <= 40
-    assert socket_count(pid) <= 20
+    counts = len(os.listdir(f"/proc/{pid}/task")), socket_count(pid)
+    print("threads and sockets:", counts)
+    assert counts[0] <= 40 and counts[1] <= 20
     assert worker.stop() == 0
 
 
