@@ -3,9 +3,11 @@
 //! No policy checks a reference, so it has nothing of the event's contents.
 
 use arqon_edges::{FAILED_EDGE_HEADER, FAILED_REASON_HEADER};
+#[expect(clippy::disallowed_types, reason = "a refused record arrives with its wire code")]
+use arqon_proto::wire::ErrorCode;
 use arqon_proto::{
     Batch, BatchBuilder, Compression, EventType, Record,
-    wire::{BlockedRecord, ErrorCode, StampSource},
+    wire::{BlockedRecord, StampSource},
 };
 
 const REFERENCE_SCHEMA: &str = "arqonbus.refused.v1";
