@@ -2,12 +2,15 @@
 
 use std::fmt::Display;
 
+use arqon_proto::wire::ErrorCode;
+
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
     code: String,
+    exact: Option<ErrorCode>,
     message: String,
 }
 
@@ -35,6 +38,12 @@ impl Error {
         &self.code
     }
 
+    /// The more specific code that the cluster has sent with [`Self::code`], such as `CANARY_NEEDS_JOBS`.
+    #[must_use]
+    pub fn exact(&self) -> Option<ErrorCode> {
+        self.exact
+    }
+
     pub fn with_code(self, code: &str) -> Self {
         Self { code: code.to_owned(), ..self }
     }
@@ -45,12 +54,12 @@ impl Error {
 
     /// An error of the kind [`ErrorKind::Failed`].
     pub fn failed(message: impl Display) -> Self {
-        Self { kind: ErrorKind::Failed, code: "COMMAND_FAILED".to_owned(), message: message.to_string() }
+        Self { kind: ErrorKind::Failed, code: "COMMAND_FAILED".to_owned(), exact: None, message: message.to_string() }
     }
 
     /// An error of the kind [`ErrorKind::InvalidArgument`].
     pub fn invalid_argument(message: impl Display) -> Self {
-        Self { kind: ErrorKind::InvalidArgument, code: "INVALID".to_owned(), message: message.to_string() }
+        Self { kind: ErrorKind::InvalidArgument, code: "INVALID".to_owned(), exact: None, message: message.to_string() }
     }
 
     /// Prefixes the message with the file, topic or partition that it is about.
@@ -79,8 +88,10 @@ impl From<tonic::Status> for Error {
         // A message from the Spine starts with its error code. Any other comes from tonic, and needs the gRPC code.
         let is_code =
             |code: &str| !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+        let exact = status.metadata().get("arqonbus-code").and_then(|name| name.to_str().ok());
+        let exact = exact.and_then(|name| ErrorCode::from_str_name(&format!("ERROR_CODE_{name}")));
         match message.split_once(": ") {
-            Some((code, _)) if is_code(code) => Self::cluster(message).with_code(code),
+            Some((code, _)) if is_code(code) => Self { exact, ..Self::cluster(message).with_code(code) },
             _ => Self::cluster(format_args!("{}: {message}", status.code().description())),
         }
     }

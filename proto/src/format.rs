@@ -97,4 +97,6 @@ features! {
     20  PausedEdges        "A new edge can start paused."
     20  EdgeJobIds         "An edge partitions jobs without a key by their id, and skips the references of handovers."
     20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
+    20  Verdicts           "The last verdict on each version, which the promotion of a refused one must respect."
+    20  ManyReplays        "A tenant may store the replays of several releases of an app with the most queues."
 }

@@ -78,7 +78,7 @@ pub const SAMPLE_REPLAY_COUNT_MAX: usize = 4;
 /// Jobs of one load test.
 pub const LOAD_TEST_JOB_COUNT_MAX: u64 = 1_000_000;
 /// The plan of one pipeline replay.
-pub const REPLAY_PLAN_SIZE_MAX: usize = 64 << 10;
+pub const REPLAY_PLAN_SIZE_MAX: usize = 256 << 10;
 /// The plans of a tenant's pipeline replays together, since one response lists them all.
 pub const REPLAY_PLAN_SIZE_TOTAL: usize = 2 << 20;
 /// Pairs of a queue and a version that one pipeline replay runs.
@@ -346,7 +346,7 @@ pub const EDGE_FAILURE_COUNT_MAX: u32 = 100;
 /// After this many hops (derivations and results), an edge considers an event to be in a cycle.
 pub const HOP_COUNT_MAX: u32 = 32;
 /// Stored replays per tenant, including finished ones.
-pub const REPLAY_COUNT_MAX: usize = 200;
+pub const REPLAY_COUNT_MAX: usize = 1_000;
 /// Running replays of one queue.
 pub const RUNNING_REPLAY_COUNT_MAX: usize = 8;
 /// The operator version that a replay names.
@@ -355,6 +355,12 @@ pub const VERSION_SIZE_MAX: usize = 200;
 pub const PROMOTION_COUNT_MAX: usize = 200;
 /// Stored canaries per tenant.
 pub const CANARY_COUNT_MAX: usize = 200;
+/// Stored verdicts of one app or operator. The oldest is forgotten, unless it is a refusal.
+pub const VERDICT_COUNT_MAX: usize = 32;
+/// The reason of a verdict, and likewise its accepted names together. The rest is cut off.
+pub const VERDICT_TEXT_SIZE_MAX: usize = 2 << 10;
+/// The verdicts of a tenant together. Beyond it, the oldest are forgotten, or lose their reason if they are refusals.
+pub const VERDICT_SIZE_TOTAL: usize = 1 << 20;
 /// The stored promotion of a canary.
 pub const PROMOTION_SIZE_MAX: usize = 16 << 10;
 /// A request that changes an app, most of which is stored.

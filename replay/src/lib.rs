@@ -40,6 +40,7 @@ mod skipped;
 mod start;
 mod status;
 mod undo;
+pub mod verdict;
 mod wait;
 
 pub use arqon_compare::ScoreSettings;

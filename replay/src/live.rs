@@ -84,7 +84,7 @@ mod tests {
                 app: app.into(),
                 ..Default::default()
             };
-            let live = LiveVersions(wire::ListPromotionsResponse { promotions: vec![promotion], canaries: Vec::new() });
+            let live = LiveVersions(wire::ListPromotionsResponse { promotions: vec![promotion], ..Default::default() });
             let references = |topic| {
                 let is_reference = |version: &&str| live.is_reference(topic, ("a", candidate), ("a", version));
                 String::from_iter(["1", "2", "3"].into_iter().filter(is_reference))

@@ -62,7 +62,7 @@ pub async fn promote(
     progress: ProgressFn<'_>,
 ) -> Result<Promoted, Error> {
     let target = find_promotion(control, name).await?;
-    let wire::ListPromotionsResponse { promotions, canaries } = list_promotions(control, &target.topic).await?;
+    let wire::ListPromotionsResponse { promotions, canaries, .. } = list_promotions(control, &target.topic).await?;
     let known_canary = canaries.into_iter().find(|canary| canary.is_for(&target));
     let request = options.canary.as_ref().map(|canary| canary.request(known_canary.as_ref())).transpose()?;
     let trial = request.clone().filter(|request| request.share < wire::Canary::SHARE_ALL);
@@ -199,7 +199,7 @@ pub(super) async fn submit(
     promotion: wire::Promotion,
     undo: bool,
 ) -> Result<wire::Promotion, Error> {
-    let request = control.request(wire::PromoteOperatorRequest { promotion: Some(promotion), undo });
+    let request = control.request(wire::PromoteOperatorRequest { promotion: Some(promotion), undo, verdict: None });
     Ok(control.client().promote_operator(request).await?.into_inner().promotion.unwrap_or_default())
 }
 
@@ -281,7 +281,7 @@ pub(super) async fn find_promotion(control: &mut Control, name: &str) -> Result<
         Err(missing) if missing.code() == "TARGET_NOT_FOUND" => missing,
         Err(error) => return Err(error),
     };
-    let wire::ListPromotionsResponse { mut promotions, canaries } = list_promotions(control, "").await?;
+    let wire::ListPromotionsResponse { mut promotions, canaries, .. } = list_promotions(control, "").await?;
     promotions.extend(canaries.into_iter().filter_map(|canary| canary.promotion));
     let is_from_replay =
         |promotion: &wire::Promotion| promotion.replay.rsplit_once('@').is_some_and(|(by, _)| by == name);

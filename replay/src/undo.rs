@@ -52,7 +52,8 @@ fn queue_state(Promotion { topic, retires, .. }: &Promotion, served_by: Option<&
 }
 
 async fn serving_versions(control: &mut Control, name: &str, undone: &Promotion) -> Option<Vec<String>> {
-    let wire::ListPromotionsResponse { promotions, canaries } = list_promotions(control, &undone.topic).await.ok()?;
+    let wire::ListPromotionsResponse { promotions, canaries, .. } =
+        list_promotions(control, &undone.topic).await.ok()?;
     let workers = workers(control, name, &undone.topic).await?;
     let serves = |WorkerLabels { operator_type, operator_id, version, live, .. }: &WorkerLabels, at_first: bool| {
         let is_replaced = undone.retired_operators.iter().any(|it| it.operator_id == *operator_id);

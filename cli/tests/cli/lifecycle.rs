@@ -107,7 +107,7 @@ impl Production {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let authorization = format!("Bearer {}", self.cluster.text("token")).parse().unwrap();
             let mut control = arqon_admin::Control::new(endpoint.connect().await.unwrap(), authorization);
-            let request = control.request(wire::PromoteOperatorRequest { promotion, undo });
+            let request = control.request(wire::PromoteOperatorRequest { promotion, undo, verdict: None });
             control.client().promote_operator(request).await.map(drop)
         })
     }

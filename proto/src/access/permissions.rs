@@ -153,6 +153,8 @@ needs! {
     ChangeCanaryRequest(_request) => Need::Token,
     // The handler requires `admin` on each queue of the app.
     ChangeAppRequest(_request) => Need::Token,
+    // The handler requires what the version's promotion does, and `admin` on `operators` for an override.
+    RecordVerdictRequest(_request) => Need::Token,
     // The handler lists only promotions of topics on which the token has `AnyOfTopic`.
     ListPromotionsRequest(_request) => Need::Token,
     ListAppsRequest(_request) => Need::Token,

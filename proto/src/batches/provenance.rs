@@ -17,6 +17,8 @@ pub const HANDOVER_SCHEMA: &str = "arqonbus.handover.v1";
 pub const HANDOVER_HEADER: &str = "arqonbus-handover";
 /// On a step of a pipeline replay. A task that hands over returns its next calls instead of submitting them.
 pub const REPLAY_STEP_HEADER: &str = "arqonbus-replay-step";
+/// On the failed result of a replayed job that its worker did not run, because it is not `replay_safe`.
+pub const REPLAY_REFUSED_HEADER: &str = "arqonbus-replay-refused";
 /// On a replayed follow-up of a join: the results of its members, or the name of an artifact that has them.
 pub const REPLAY_MEMBERS_HEADER: &str = "arqonbus-replay-members";
 /// On a result: the jobs and events that its job has submitted or published, as JSON. `{}` says that there are none.

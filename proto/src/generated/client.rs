@@ -2165,6 +2165,8 @@ pub struct ListJobs {
     pub final_states: ::prost::alloc::vec::Vec<i32>,
     #[prost(enumeration = "JobState", repeated, tag = "18")]
     pub states_without_handovers: ::prost::alloc::vec::Vec<i32>,
+    #[prost(uint64, tag = "19")]
+    pub ended_since_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobList {
@@ -2507,6 +2509,9 @@ pub enum ErrorCode {
     QuotaExceeded = 32,
     NotApproved = 33,
     TokenNotYetValid = 34,
+    VersionRefused = 35,
+    CanaryNeedsJobs = 36,
+    WorkersNotReady = 37,
 }
 impl ErrorCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2550,6 +2555,9 @@ impl ErrorCode {
             Self::QuotaExceeded => "ERROR_CODE_QUOTA_EXCEEDED",
             Self::NotApproved => "ERROR_CODE_NOT_APPROVED",
             Self::TokenNotYetValid => "ERROR_CODE_TOKEN_NOT_YET_VALID",
+            Self::VersionRefused => "ERROR_CODE_VERSION_REFUSED",
+            Self::CanaryNeedsJobs => "ERROR_CODE_CANARY_NEEDS_JOBS",
+            Self::WorkersNotReady => "ERROR_CODE_WORKERS_NOT_READY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2590,6 +2598,9 @@ impl ErrorCode {
             "ERROR_CODE_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
             "ERROR_CODE_NOT_APPROVED" => Some(Self::NotApproved),
             "ERROR_CODE_TOKEN_NOT_YET_VALID" => Some(Self::TokenNotYetValid),
+            "ERROR_CODE_VERSION_REFUSED" => Some(Self::VersionRefused),
+            "ERROR_CODE_CANARY_NEEDS_JOBS" => Some(Self::CanaryNeedsJobs),
+            "ERROR_CODE_WORKERS_NOT_READY" => Some(Self::WorkersNotReady),
             _ => None,
         }
     }

@@ -1692,7 +1692,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120, 160, 161, 162, 163, 170"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120, 160, 161, 162, 163, 170"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1764,6 +1764,8 @@ pub mod metadata_command {
         EndDrain(super::EndDrainCommand),
         #[prost(message, tag = "58")]
         DriveReplay(super::DriveReplayCommand),
+        #[prost(message, tag = "59")]
+        RecordVerdict(super::VersionVerdict),
         #[prost(message, tag = "60")]
         AddPolicy(super::AddPolicyCommand),
         #[prost(message, tag = "61")]
@@ -1906,6 +1908,8 @@ pub struct Promotion {
     pub earlier_limits: ::core::option::Option<QueueSettingsChange>,
     #[prost(message, optional, tag = "13")]
     pub earlier_schedule: ::core::option::Option<Schedule>,
+    #[prost(bool, tag = "14")]
+    pub replay_unsafe: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetiredOperator {
@@ -2066,6 +2070,8 @@ pub struct AppVersion {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "10")]
     pub rolled_back: bool,
+    #[prost(bool, tag = "11")]
+    pub left_none_live: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeAppCommand {
@@ -2091,6 +2097,37 @@ pub struct ChangeAppCommand {
     pub reason: ::prost::alloc::string::String,
     #[prost(uint64, tag = "11")]
     pub time_ms: u64,
+    #[prost(message, optional, tag = "12")]
+    pub verdict: ::core::option::Option<VersionVerdict>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionVerdict {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub operator_type: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(enumeration = "VerdictOutcome", tag = "6")]
+    pub outcome: i32,
+    #[prost(enumeration = "VerdictSource", tag = "7")]
+    pub source: i32,
+    #[prost(string, tag = "8")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "9")]
+    pub accepted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "10")]
+    pub job_count: u64,
+    #[prost(string, tag = "11")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "12")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "13")]
+    pub number: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndDrainCommand {
@@ -2687,6 +2724,8 @@ pub struct MetadataState {
     pub deleted_recoveries: u32,
     #[prost(message, repeated, tag = "70")]
     pub removals: ::prost::alloc::vec::Vec<CircuitState>,
+    #[prost(message, repeated, tag = "71")]
+    pub verdicts: ::prost::alloc::vec::Vec<VersionVerdict>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchemaDigest {
@@ -3032,6 +3071,8 @@ pub struct TopicRestore {
     pub promotions: ::prost::alloc::vec::Vec<Promotion>,
     #[prost(message, repeated, tag = "17")]
     pub apps: ::prost::alloc::vec::Vec<App>,
+    #[prost(message, repeated, tag = "18")]
+    pub verdicts: ::prost::alloc::vec::Vec<VersionVerdict>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredPartition {
@@ -3300,6 +3341,70 @@ impl AppChange {
             "APP_CHANGE_CANARY" => Some(Self::Canary),
             "APP_CHANGE_UNDO" => Some(Self::Undo),
             "APP_CHANGE_FORGET" => Some(Self::Forget),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VerdictOutcome {
+    Unspecified = 0,
+    Passed = 1,
+    Refused = 2,
+    Hotfix = 3,
+    Overridden = 4,
+}
+impl VerdictOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VERDICT_OUTCOME_UNSPECIFIED",
+            Self::Passed => "VERDICT_OUTCOME_PASSED",
+            Self::Refused => "VERDICT_OUTCOME_REFUSED",
+            Self::Hotfix => "VERDICT_OUTCOME_HOTFIX",
+            Self::Overridden => "VERDICT_OUTCOME_OVERRIDDEN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VERDICT_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "VERDICT_OUTCOME_PASSED" => Some(Self::Passed),
+            "VERDICT_OUTCOME_REFUSED" => Some(Self::Refused),
+            "VERDICT_OUTCOME_HOTFIX" => Some(Self::Hotfix),
+            "VERDICT_OUTCOME_OVERRIDDEN" => Some(Self::Overridden),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VerdictSource {
+    Promotion = 0,
+    Release = 1,
+    Undo = 2,
+}
+impl VerdictSource {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Promotion => "VERDICT_SOURCE_PROMOTION",
+            Self::Release => "VERDICT_SOURCE_RELEASE",
+            Self::Undo => "VERDICT_SOURCE_UNDO",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VERDICT_SOURCE_PROMOTION" => Some(Self::Promotion),
+            "VERDICT_SOURCE_RELEASE" => Some(Self::Release),
+            "VERDICT_SOURCE_UNDO" => Some(Self::Undo),
             _ => None,
         }
     }
@@ -3603,6 +3708,8 @@ pub struct PromoteOperatorRequest {
     pub promotion: ::core::option::Option<Promotion>,
     #[prost(bool, tag = "2")]
     pub undo: bool,
+    #[prost(message, optional, tag = "3")]
+    pub verdict: ::core::option::Option<VersionVerdict>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PromoteOperatorResponse {
@@ -3620,6 +3727,13 @@ pub struct ListPromotionsResponse {
     pub promotions: ::prost::alloc::vec::Vec<Promotion>,
     #[prost(message, repeated, tag = "2")]
     pub canaries: ::prost::alloc::vec::Vec<Canary>,
+    #[prost(message, repeated, tag = "3")]
+    pub verdicts: ::prost::alloc::vec::Vec<VersionVerdict>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordVerdictRequest {
+    #[prost(message, optional, tag = "1")]
+    pub verdict: ::core::option::Option<VersionVerdict>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeCanaryRequest {
@@ -3635,6 +3749,8 @@ pub struct ChangeCanaryRequest {
     pub undo: bool,
     #[prost(message, optional, tag = "6")]
     pub score: ::core::option::Option<CanaryScore>,
+    #[prost(message, optional, tag = "7")]
+    pub verdict: ::core::option::Option<VersionVerdict>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeAppRequest {
@@ -3664,6 +3780,8 @@ pub struct ChangeAppRequest {
     pub drain_grace_ms: ::core::option::Option<u64>,
     #[prost(bool, tag = "13")]
     pub dry_run: bool,
+    #[prost(message, optional, tag = "14")]
+    pub verdict: ::core::option::Option<VersionVerdict>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeAppResponse {
@@ -3698,6 +3816,8 @@ pub struct AppStatus {
     pub canaries: ::prost::alloc::vec::Vec<Canary>,
     #[prost(string, repeated, tag = "4")]
     pub unserved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "5")]
+    pub verdicts: ::prost::alloc::vec::Vec<VersionVerdict>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppVersionStatus {
@@ -5654,6 +5774,27 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ChangeApp"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn record_verdict(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordVerdictRequest>,
+        ) -> std::result::Result<tonic::Response<super::VersionVerdict>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/RecordVerdict",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "RecordVerdict"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn list_apps(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAppsRequest>,
@@ -6592,6 +6733,10 @@ pub mod control_server {
             tonic::Response<super::ChangeAppResponse>,
             tonic::Status,
         >;
+        async fn record_verdict(
+            &self,
+            request: tonic::Request<super::RecordVerdictRequest>,
+        ) -> std::result::Result<tonic::Response<super::VersionVerdict>, tonic::Status>;
         async fn list_apps(
             &self,
             request: tonic::Request<super::ListAppsRequest>,
@@ -8670,6 +8815,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeAppSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/RecordVerdict" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordVerdictSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RecordVerdictRequest>
+                    for RecordVerdictSvc<T> {
+                        type Response = super::VersionVerdict;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordVerdictRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::record_verdict(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordVerdictSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -18,6 +18,7 @@ const METHODS: &[&str] = &[
     "FinishUpgrade",
     "PauseCircuit",
     "PromoteOperator",
+    "RecordVerdict",
     "ReleaseRetention",
     "RemovePolicy",
     "RestoreTokens",

@@ -6,7 +6,7 @@ use arqon_admin::{Control, Error, Progress, ProgressFn, STALE_WARNING, counted, 
 use arqon_proto::wire::{self, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus};
 use serde_json::{Value, json};
 
-use crate::canary_document;
+use crate::{canary_document, verdict};
 
 /// The apps on whose queues the token has a permission. `with_jobs` asks the partition leaders for job counts.
 ///
@@ -134,6 +134,7 @@ pub fn document(app: &AppStatus) -> Value {
         "canary": version_in(app, AppPhase::Canary).map(|it| &it.version),
         "unserved": app.unserved,
         "versions": app.versions.iter().map(|version| version_document(app, version)).collect::<Vec<_>>(),
+        "verdicts": app.verdicts.iter().map(verdict::document).collect::<Vec<_>>(),
         "canaries": app.canaries.iter().map(canary_document).collect::<Vec<_>>(),
     })
 }
@@ -161,6 +162,7 @@ fn version_document(app: &AppStatus, version: &AppVersionStatus) -> Value {
         "replaces": non_empty(&record.replaces),
         "reason": non_empty(&record.reason),
         "rolled_back": record.rolled_back,
+        "verdict": app.verdict(&record.version).map(verdict::document),
         "can_stop": version.can_stop,
         "queues": version.queues.iter().map(queue_document).collect::<Vec<_>>(),
     })

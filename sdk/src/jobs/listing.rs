@@ -40,6 +40,8 @@ pub struct JobFilter {
     pub worker: Option<String>,
     /// Submitted at or after this time.
     pub since: Option<SystemTime>,
+    /// With `outcomes`: the job's own result was written at or after this time.
+    pub ended_since: Option<SystemTime>,
     /// Submitted before this time.
     pub until: Option<SystemTime>,
     /// A CEL expression over the job, as in the filter of a replay.
@@ -124,6 +126,7 @@ impl JobFilter {
             key: self.key.clone(),
             worker: text("worker", &self.worker)?,
             since_ms: self.since.map_or(0, millis),
+            ended_since_ms: self.ended_since.map_or(0, millis),
             until_ms: self.until.map_or(0, |until| millis(until).max(1)),
             filter: text("expression", &self.expression)?,
             limit,

@@ -8,8 +8,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::limits::APP_REQUEST_SIZE_MAX;
 use arqon_proto::{
-    Need, Session, Verb, check_tenant, limits,
-    wire::{self, App, AppChange, AppPhase, AppVersion, Promotion, metadata_command::Command},
+    Feature, Need, Session, Verb, check_tenant, limits,
+    wire::{
+        self, App, AppChange, AppPhase, AppVersion, Promotion, VerdictOutcome, VerdictSource, VersionVerdict,
+        metadata_command::Command,
+    },
 };
 use arqon_spine_cluster::apps::AppWorkers;
 use arqon_spine_core::{
@@ -21,7 +24,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{authorize, canaries::REVIEW_TIMEOUT, operators::OperatorApi};
+use super::{authorize, canaries::REVIEW_TIMEOUT, operators::OperatorApi, verdicts::OVERRIDE};
 
 const DRAIN_MS_DEFAULT: u64 = 24 * 3_600_000;
 const DRAIN_GRACE_MS_DEFAULT: u64 = 30_000;
@@ -104,24 +107,56 @@ impl Change<'_> {
             time_ms: self.api.health.clock.now_ms(),
             ..Default::default()
         };
-        let claimed = self.state.claimed_queues(&self.app.tenant, &self.app.name);
         match self.request.change() {
             AppChange::Promote | AppChange::Canary => self.add_release(&mut command).await?,
-            AppChange::Forget if !claimed.is_empty() => {
-                claimed.iter().try_for_each(|topic| authorize(self.session, &Need::Topic(Verb::Admin, topic)))?;
-            }
-            _ if self.app.versions.is_empty() => return Err(not_found("a release of the app", &self.app.name)),
             AppChange::Undo => self.add_undo(&mut command).await?,
-            AppChange::Forget | AppChange::Unspecified => {}
+            AppChange::Forget => self.check_forget()?,
+            AppChange::Unspecified => {}
         }
         Ok(command)
     }
 
+    fn check_forget(&self) -> Result<(), Error> {
+        let App { tenant, name, versions } = self.app;
+        let mut topics = self.state.claimed_queues(tenant, name);
+        for verdict in self.state.verdicts_of(tenant).iter().filter(|verdict| verdict.app == *name) {
+            if verdict.is_refusal() {
+                authorize(self.session, &OVERRIDE)?;
+            }
+            topics.push(verdict.topic.clone());
+        }
+        if topics.is_empty() && versions.is_empty() {
+            return Err(not_found("a release of the app", name));
+        }
+        topics.iter().try_for_each(|topic| authorize(self.session, &Need::Topic(Verb::Admin, topic)))
+    }
+
+    /// Refuses a version that is not promoted yet, so that a release that is under way cannot make it live.
+    fn add_refusal(&self, command: &mut wire::ChangeAppCommand) -> Result<(), Error> {
+        let name = &self.request.version;
+        if name.is_empty() {
+            let app = &self.app.name;
+            let message = format!("{app} has no release to undo; to stop one, run `arqon app undo {app}@VERSION`");
+            return Err(error(ErrorKind::NotFound, message).about(app));
+        }
+        let version = self.workers.version(name);
+        authorize_queues(self.session, &version.queues)?;
+        let queue = version.queues.first().ok_or_else(|| not_found("version", name))?;
+        self.state.require_feature(Feature::Verdicts)?;
+        let mut refusal = VersionVerdict { reason: command.reason.clone(), ..Default::default() };
+        refusal.set_outcome(VerdictOutcome::Refused);
+        refusal.set_source(VerdictSource::Undo);
+        command.verdict = Some(self.api.checked_verdict(self.session, refusal, queue)?);
+        command.version = Some(AppVersion { version: name.clone(), ..Default::default() });
+        Ok(())
+    }
+
     async fn add_undo(&self, command: &mut wire::ChangeAppCommand) -> Result<(), Error> {
         let name = &self.request.version;
+        command.reason = format!("undone by {:?}", truncated(&self.session.subject, limits::NAME_SIZE_MAX));
         // If the newest version has just been rolled back, the one before it is not meant.
         let undone = if name.is_empty() { self.app.versions.last() } else { self.app.version(name) };
-        let undone = undone.ok_or_else(|| not_found("version", name))?;
+        let Some(undone) = undone else { return self.add_refusal(command) };
         if let Some(earlier) = self.app.version(&undone.replaces).filter(|_| undone.phase() == AppPhase::Live) {
             self.check_approvals(earlier)?;
         }
@@ -130,7 +165,6 @@ impl Change<'_> {
             Vec::from_iter(self.running_canaries().into_iter().map(|it| self.api.canaries.require_within_limits(it)));
         let _ = timeout(REVIEW_TIMEOUT, join_all(reviews)).await;
         command.version = Some(AppVersion { version: undone.version.clone(), ..Default::default() });
-        command.reason = format!("undone by {:?}", truncated(&self.session.subject, limits::NAME_SIZE_MAX));
         Ok(())
     }
 
@@ -158,6 +192,7 @@ impl Change<'_> {
             app: Some(status),
             changed: after.apps() != self.state.apps()
                 || after.canaries() != self.state.canaries()
+                || after.verdicts_of(&app.tenant) != self.state.verdicts_of(&app.tenant)
                 || claims(after) != claims(self.state),
             version: command.version.as_ref().map(|it| it.version.clone()).unwrap_or_default(),
             unserved: status::unserved(&app, self.workers, topics),

@@ -6,11 +6,12 @@ use arqon_proto::limits::PROMOTION_SIZE_MAX;
 use arqon_proto::{Need, Session, Verb, limits, wire};
 use arqon_spine_cluster::canaries::{add_pools, check_score_applies, checked_score, healthiest_version, observe};
 use arqon_spine_core::{
-    error::{Error, ErrorKind, error, invalid, not_found},
+    error::{Error, ErrorKind, Unready, error, invalid, not_found},
     state::truncated,
 };
 use arqon_spine_metadata::complete_limits;
 use prost::Message;
+use tokio::time::{Instant, sleep};
 use wire::metadata_command::Command;
 
 use super::{
@@ -20,6 +21,23 @@ use super::{
 
 /// How long an undo waits for the current figures.
 pub(super) const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the start of a canary waits for workers that have registered to ask for jobs.
+const POLL_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Repeats `attempt` while it lacks workers, because a leader learns of a worker only from its first request.
+pub(super) async fn once_workers_poll<T, F: Future<Output = Result<T, Error>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, Error> {
+    let deadline = Instant::now() + POLL_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(cause) if cause.kind == ErrorKind::Unready(Unready::Workers) && Instant::now() < deadline => {}
+            ended => return ended,
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
 
 impl OperatorApi {
     /// Returns the canary after the change.
@@ -33,7 +51,7 @@ impl OperatorApi {
         request: wire::ChangeCanaryRequest,
     ) -> Result<wire::Canary, Error> {
         authorize(session, &request)?;
-        let wire::ChangeCanaryRequest { promotion, share, limits, retry_of, undo, score } = request;
+        let wire::ChangeCanaryRequest { promotion, share, limits, retry_of, undo, score, verdict } = request;
         let mut promotion = promotion.ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
         authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
         if promotion.encoded_len() > PROMOTION_SIZE_MAX {
@@ -67,6 +85,10 @@ impl OperatorApi {
                 let asked = wire::Canary { tenant, promotion, share, limits, score, ..Default::default() };
                 let canary = self.checked_canary(session, asked, retry_of).await?;
                 check_score_applies(&canary)?;
+                let last = published.state.canary(&canary.tenant, canary.promotion());
+                if last.is_none_or(|last| !last.is_running() || share > last.share) {
+                    self.require_no_refusal(session, verdict, canary.promotion()).await?;
+                }
                 Command::SetCanary(wire::SetCanaryCommand { canary: Some(canary), retry_of })
             }
         };
@@ -105,7 +127,7 @@ impl OperatorApi {
         }
         published.state.check_canary_start(tenant, &promotion, retry_of)?;
         self.check_workers(session, &mut promotion)?;
-        let pools = self.find_pools(tenant, &promotion).await?;
+        let pools = once_workers_poll(|| self.find_pools(tenant, &promotion)).await?;
         let baseline = self.find_baseline(tenant, &promotion, &pools).await?;
         Ok(wire::Canary { promotion: Some(promotion), pools, baseline, score, ..asked })
     }
@@ -171,7 +193,7 @@ impl OperatorApi {
             "it is unknown whether {app}@{version} works: its canary has run {count} jobs on its busiest queue, and \
              needs {count_min}; wait for more, raise its share, or pass --canary-min-jobs {count} together with --canary"
         );
-        Err(invalid("min_jobs", message))
+        Err(error(ErrorKind::Unready(Unready::CanaryJobs), message).about("min_jobs"))
     }
 
     /// The workers of the groups that have both versions.
@@ -200,6 +222,6 @@ impl OperatorApi {
                  versions in one group"
             ),
         };
-        Err(invalid("promotion", message))
+        Err(error(ErrorKind::Unready(Unready::Workers), message).about("promotion"))
     }
 }

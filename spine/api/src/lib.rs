@@ -36,6 +36,7 @@ mod stops;
 mod tokens;
 mod topic_restore;
 mod topics;
+mod verdicts;
 
 pub use access::{Credentials, authorize};
 pub use archive::ArchiveApi;

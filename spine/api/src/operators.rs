@@ -56,7 +56,7 @@ impl OperatorApi {
     ) -> Result<wire::PromoteOperatorResponse, Error> {
         authorize(session, &request)?;
         self.router.metadata.refresh().await;
-        let wire::PromoteOperatorRequest { promotion, undo } = request;
+        let wire::PromoteOperatorRequest { promotion, undo, verdict } = request;
         let mut promotion = promotion.ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
         authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
         self.router.current_topic(&session.tenant, &promotion.topic)?;
@@ -70,6 +70,7 @@ impl OperatorApi {
             if let Some(running) = published.state.canary(&session.tenant, &promotion).filter(|it| it.is_running()) {
                 self.canaries.require_within_limits(running).await?;
             }
+            self.require_no_refusal(session, verdict, &promotion).await?;
         }
         if let Some(undone) = last.as_ref().filter(|last| undo && !last.matches_id) {
             // The versions that take over again need approval as well. One is enough to serve the queue.
@@ -101,6 +102,7 @@ impl OperatorApi {
     pub(super) fn require_single_queue(&self, session: &Session, promotion: &mut wire::Promotion) -> Result<(), Error> {
         promotion.app.clear();
         promotion.groups.clear();
+        promotion.replay_unsafe = false;
         self.router.metadata.published().state.check_queue_owner(&session.tenant, promotion)
     }
 
@@ -146,16 +148,18 @@ impl OperatorApi {
         self.router.require_started()?;
         let topic = request.topic;
         let published = self.router.metadata.published();
-        let is_listed = |tenant: &str, promotion: &wire::Promotion| {
+        let is_listed = |tenant: &str, queue: &str| {
             tenant == session.tenant
-                && (topic.is_empty() || promotion.topic == topic)
-                && Need::AnyOfTopic(&promotion.topic).is_met_by(session)
+                && (topic.is_empty() || queue == topic)
+                && Need::AnyOfTopic(queue).is_met_by(session)
         };
-        let promotions = published.state.promotions().filter(|(tenant, promotion)| is_listed(tenant, promotion));
-        let canaries = published.state.canaries().iter().filter(|it| is_listed(&it.tenant, it.promotion()));
+        let promotions = published.state.promotions().filter(|(tenant, promotion)| is_listed(tenant, &promotion.topic));
+        let canaries = published.state.canaries().iter().filter(|it| is_listed(&it.tenant, &it.promotion().topic));
+        let verdicts = published.state.verdicts_of(&session.tenant).iter().filter(|it| it.app.is_empty());
         Ok(wire::ListPromotionsResponse {
             promotions: promotions.map(|(_, promotion)| promotion.clone()).collect(),
             canaries: canaries.map(|canary| (**canary).clone()).collect(),
+            verdicts: verdicts.filter(|it| is_listed(&it.tenant, &it.topic)).cloned().collect(),
         })
     }
 

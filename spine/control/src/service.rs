@@ -48,6 +48,7 @@ fn status(error: impl Into<wire::Error>) -> Status {
     };
     let (code, name) = match error.exact() {
         ErrorCode::QuotaExceeded => (Code::ResourceExhausted, error.exact()),
+        ErrorCode::VersionRefused => (Code::FailedPrecondition, error.exact()),
         _ => (code, error.code()),
     };
     let mut status = Status::new(code, format!("{}: {}", code_name(name), error.message));
@@ -249,6 +250,7 @@ service! {
         promote_operator(PromoteOperatorRequest) -> PromoteOperatorResponse = operators.promote.await;
         change_canary(ChangeCanaryRequest) -> Canary = operators.change_canary.await;
         change_app(ChangeAppRequest) -> ChangeAppResponse = operators.change_app.await;
+        record_verdict(RecordVerdictRequest) -> VersionVerdict = operators.record_verdict.await;
         list_promotions(ListPromotionsRequest) -> ListPromotionsResponse = operators.list_promotions;
         add_policy(AddPolicyRequest) -> AddPolicyResponse = policies.add.await;
         remove_policy(RemovePolicyRequest) -> ListPoliciesResponse = policies.remove.await;

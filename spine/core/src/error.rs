@@ -76,6 +76,8 @@ pub enum ErrorKind {
     OperatorStopped,
     /// The cluster requires approval, and the worker or version has none.
     NotApproved,
+    /// A version cannot be promoted or tried as a canary, for a reason that clients act on.
+    Unready(Unready),
     /// The job may have fired already.
     EffectUnknown,
     /// Some node may not support the requested feature yet.
@@ -90,6 +92,17 @@ pub enum ErrorKind {
     },
     /// An unrecognized error from another, possibly newer, node. It is passed to the client unchanged.
     Foreign(codes::Foreign),
+}
+
+/// Why a version cannot get live jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unready {
+    /// Its verdict is a refusal.
+    Refused,
+    /// Its canary has run too few jobs.
+    CanaryJobs,
+    /// Workers that its canary needs have not asked for jobs.
+    Workers,
 }
 
 impl Error {

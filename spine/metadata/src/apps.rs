@@ -17,7 +17,7 @@ use arqon_proto::{
     limits::{APP_COUNT_MAX, APP_QUEUE_COUNT_MAX, APP_VERSION_COUNT_MAX, DRAINING_COUNT_MAX},
     wire::{
         AlterTopicCommand, App, AppChange, AppPhase, AppVersion, Canary, CanaryPhase, ChangeAppCommand,
-        EndDrainCommand, Promotion, Schedule, ScheduleCommand, SetCanaryCommand, schedule_command,
+        EndDrainCommand, Promotion, Schedule, ScheduleCommand, SetCanaryCommand, VerdictOutcome, schedule_command,
     },
 };
 use arqon_spine_core::error::{Error, invalid, not_found};
@@ -36,6 +36,7 @@ fn enter(version: &mut AppVersion, phase: AppPhase, time_ms: u64) {
     version.grace_ms = 0;
     version.reason.clear();
     version.rolled_back = false;
+    version.left_none_live = false;
 }
 
 fn retire(version: &mut AppVersion, reason: &str, time_ms: u64) {
@@ -148,12 +149,16 @@ impl MetadataState {
         let mut app = self.app_or_empty(&command.tenant, &command.app);
         // On a copy, because any queue may refuse.
         let mut next = self.clone();
+        if let Some(verdict) = &command.verdict {
+            next.record_verdict(verdict.clone())?;
+        }
         match command.change() {
             AppChange::Promote => next.promote_app(&mut app, &version, command)?,
             AppChange::Canary => next.set_app_canary(&mut app, &version, command)?,
             AppChange::Undo => next.undo_app(&mut app, &version.version, command)?,
             AppChange::Forget => {
                 app.versions.clear();
+                next.forget_verdicts(&app.tenant, |_, verdict| verdict.app == app.name);
                 for queue in self.claimed_queues(&app.tenant, &app.name) {
                     next.release_claim(&app.tenant, &queue);
                 }
@@ -217,6 +222,7 @@ impl MetadataState {
         }
         self.begin_release(app, new, command)?;
         for queue in &new.queues {
+            self.check_not_refused(&app.tenant, queue)?;
             self.check_canaries(&app.tenant, queue, false)?;
             self.complete_canary(&app.tenant, queue);
         }
@@ -228,6 +234,11 @@ impl MetadataState {
             self.remove_task(&app.tenant, &removed.topic, &removed.operator_type)?;
         }
         start_drain(app, new, command);
+        if command.verdict.as_ref().is_some_and(|verdict| verdict.outcome() == VerdictOutcome::Hotfix) {
+            for older in app.versions.iter_mut().filter(|known| known.phase() == AppPhase::Draining) {
+                retire(older, &format!("replaced by version {}", new.version), command.time_ms);
+            }
+        }
         push(app, new, AppPhase::Live, command.time_ms);
         Ok(())
     }
@@ -259,7 +270,12 @@ impl MetadataState {
             self.forget_canaries_of(&command.tenant, queue);
         }
         if undone.replaces.is_empty() && !undone.adopted {
-            app.versions.retain(|known| known.version != version);
+            if self.format() < Feature::Verdicts.format() {
+                app.versions.retain(|known| known.version != version);
+                return Ok(());
+            }
+            roll_back(app, version, &command.reason, command.time_ms);
+            version_mut(app, version).into_iter().for_each(|undone| undone.left_none_live = true);
             return Ok(());
         }
         let Some(earlier) = version_mut(app, &undone.replaces).filter(|known| !known.rolled_back) else {

@@ -113,7 +113,11 @@ impl MetadataState {
         let tenant = &new.tenant;
         let promotion = new.promotion();
         self.check_queue_owner(tenant, promotion)?;
-        if let Some(running) = self.canary(tenant, promotion).filter(|known| known.is_running()) {
+        let running = self.canary(tenant, promotion).filter(|known| known.is_running());
+        if running.is_none_or(|running| new.share > running.share) {
+            self.check_not_refused(tenant, promotion)?;
+        }
+        if let Some(running) = running {
             let id = running.id;
             let limits = complete_limits(new.limits, running.limits)?;
             self.change_canary(id, |canary| (canary.share, canary.limits) = (new.share, Some(limits)));

@@ -14,6 +14,7 @@
 //!   quotas.rs     the limits of each tenant
 //!   rebalance.rs  plans the moves that even out the nodes, and tracks their progress
 //!   replays.rs    commands for replays, and for promoting operator versions to live jobs
+//!   verdicts.rs   the last verdict on each version, and what ends a refusal
 //!   group.rs      the metadata Raft group on every node: submitting, watching, and the leader's duties
 //!   migration.rs  raises a cluster with an older format before it serves clients
 //!   freshness.rs  whether this node's copy is recent enough to serve clients, and to delete data
@@ -38,6 +39,7 @@ pub(crate) mod quotas;
 mod rebalance;
 mod replays;
 mod state;
+mod verdicts;
 
 pub use canaries::{CANARY_LIMITS_DEFAULT, complete_limits};
 pub use circuits::{

@@ -26,6 +26,9 @@ pub use arqon_spine_core::replay_state::replay_results;
 pub use self::pipelines::may_drive;
 use super::{MetadataState, Topic};
 
+/// Stored replays per tenant before [`Feature::ManyReplays`].
+const REPLAY_COUNT_MAX_OLD: usize = 200;
+
 /// By tenant and name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Replays {
@@ -144,10 +147,14 @@ impl MetadataState {
         promotions.filter_map(|command| Some((&*command.tenant, command.promotion.as_ref()?)))
     }
 
+    fn replay_count_max(&self) -> usize {
+        if self.format() >= Feature::ManyReplays.format() { REPLAY_COUNT_MAX } else { REPLAY_COUNT_MAX_OLD }
+    }
+
     /// If `tenant` is at its replay limit: the finished replays whose results are past retention.
     pub fn outdated_replays(&self, tenant: &str, now_ms: u64) -> impl Iterator<Item = &Arc<ReplayState>> {
         // Leave space for a second replay, the baseline.
-        let is_full = self.listed_replays(tenant).count() + 1 >= REPLAY_COUNT_MAX;
+        let is_full = self.listed_replays(tenant).count() + 1 >= self.replay_count_max();
         self.replays_of(tenant).filter(move |replay| {
             let results = self.topic(&spec(replay).tenant, &spec(replay).results);
             let kept_ms =
@@ -251,10 +258,10 @@ impl MetadataState {
             );
             return Err(invalid("source", message));
         }
-        if !new.is_child() && self.listed_replays(&new.tenant).count() >= REPLAY_COUNT_MAX {
-            let message = format!(
-                "the limit of {REPLAY_COUNT_MAX} replays is reached; remove old ones with `arqon replay delete`"
-            );
+        let limit = self.replay_count_max();
+        if !new.is_child() && self.listed_replays(&new.tenant).count() >= limit {
+            let message =
+                format!("the limit of {limit} replays is reached; remove old ones with `arqon replay delete`");
             return Err(invalid("name", message));
         }
         Ok(())
@@ -383,6 +390,9 @@ impl MetadataState {
         if !self.replays.promotions.contains(&command) {
             self.check_queue_owner(&command.tenant, promotion)?;
             self.check_canaries(&command.tenant, promotion, command.undo)?;
+            if !command.undo {
+                self.check_not_refused(&command.tenant, promotion)?;
+            }
         }
         let is_same_operator = |known: &PromoteCommand| {
             let other = known.promotion.as_ref().filter(|_| known.tenant == command.tenant);
@@ -524,8 +534,8 @@ mod tests {
     #[test]
     fn replays_with_expired_results_are_evicted_at_the_limit() {
         let mut state = state();
-        for number in 0..REPLAY_COUNT_MAX {
-            assert!(state.outdated_replays("acme", 11).next().is_none() || number + 1 == REPLAY_COUNT_MAX);
+        for number in 0..state.replay_count_max() {
+            assert!(state.outdated_replays("acme", 11).next().is_none() || number + 1 == state.replay_count_max());
             start(&mut state, &format!("x{number}"), |_| {}).unwrap();
             if number > 0 {
                 change(&mut state, &format!("x{number}"), ReplayChange::Cancel).unwrap();
@@ -533,7 +543,7 @@ mod tests {
         }
         // The replays ended at 9 ms, and their results are retained for 1 ms.
         let counts = [10, 11].map(|now_ms| state.outdated_replays("acme", now_ms).count());
-        assert_eq!(counts, [0, REPLAY_COUNT_MAX - 1]);
+        assert_eq!(counts, [0, state.replay_count_max() - 1]);
     }
 
     #[test]

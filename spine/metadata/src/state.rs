@@ -43,7 +43,7 @@ use wire::metadata_command::Command;
 
 use super::{
     circuits::Circuits, identity::Identity, lifecycle::OperatorVersions, policies::Policies, quotas::Quotas,
-    replays::Replays,
+    replays::Replays, verdicts::Verdicts,
 };
 
 /// Lease keys that are kept: tokens signed with older ones are rejected.
@@ -166,6 +166,7 @@ pub struct MetadataState {
     pub(super) canaries: Vec<Arc<wire::Canary>>,
     /// By tenant and name.
     pub(super) apps: Vec<Arc<wire::App>>,
+    pub(super) verdicts: Verdicts,
     pub(super) policies: Policies,
     pub(super) identity: Identity,
     pub(super) quotas: Quotas,
@@ -276,6 +277,7 @@ impl MetadataState {
             Some(Command::SetCanary(command)) => self.set_canary(command).map(|()| None),
             Some(Command::UpdateCanary(command)) => self.update_canary(command).map(|()| None),
             Some(Command::ChangeApp(command)) => self.change_app(&command).map(|()| None),
+            Some(Command::RecordVerdict(verdict)) => self.record_verdict(verdict).map(|()| None),
             Some(Command::EndDrain(command)) => self.end_drain(&command).map(|()| None),
             Some(Command::AddPolicy(command)) => self.add_policy(command).map(|()| None),
             Some(Command::RemovePolicy(command)) => self.remove_policy(&command).map(|()| None),
@@ -550,6 +552,7 @@ impl MetadataState {
                 self.topics.remove(tenant);
             }
         }
+        self.forget_verdicts_without_queue(tenant);
         Ok(())
     }
 
@@ -660,6 +663,7 @@ impl MetadataState {
             operator_stops: self.operator_stops.clone(),
             schema_digests: self.schema_digests.to_vec(),
             reserved_topics: self.reserved_topics.values().map(|it| (**it).clone()).collect(),
+            verdicts: self.verdicts.encode(),
             quotas: self.quotas.encode(),
             operator_versions: self.operator_versions.encode(),
             archive: self.archive.clone(),
@@ -703,6 +707,7 @@ impl MetadataState {
             reserved_topics: state.reserved_topics.into_iter().map(|it| (it.tenant.clone(), Arc::new(it))).collect(),
             quotas: Quotas::new(state.quotas),
             operator_versions: OperatorVersions::new(state.operator_versions),
+            verdicts: Verdicts::new(state.verdicts),
             archive: state.archive,
             topic_restores: state.topic_restores.into_iter().map(Arc::new).collect(),
             removals: state.removals.into_iter().map(Arc::new).collect(),

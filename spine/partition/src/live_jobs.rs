@@ -46,8 +46,8 @@ impl WorkerVersion<'_> {
             Some(canary) => canary.is_running(),
             None => Promotion::admit(&replays.promotions, self.operator_type, self.operator_id, self.version, at_first),
         };
-        let needs_release =
-            (self.waits && !self.app.is_empty()) || app.is_some_and(|app| app.in_phase(AppPhase::Live).is_some());
+        let was_released = |app: &App| app.versions.iter().any(|it| it.phase() == AppPhase::Live || it.left_none_live);
+        let needs_release = (self.waits && !self.app.is_empty()) || app.is_some_and(was_released);
         if !needs_release && is_admitted(!self.waits) {
             LiveJobs::All
         } else if is_admitted(true) {

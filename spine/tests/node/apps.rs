@@ -264,8 +264,10 @@ async fn a_removed_task_must_be_confirmed_and_its_jobs_are_reported_after_the_de
     let promote = request(AppChange::Promote, &["a.jobs"]);
     assert!(app.change(promote.clone()).await.unwrap_err().contains("would leave b.jobs without a worker"));
     let promotion = wire::Promotion { operator_type: "a".into(), version: "2".into(), ..promote.queues[0].clone() };
-    let alone =
-        authorized(wire::PromoteOperatorRequest { promotion: Some(promotion), undo: false }, &app.cluster.admin());
+    let alone = authorized(
+        wire::PromoteOperatorRequest { promotion: Some(promotion), ..Default::default() },
+        &app.cluster.admin(),
+    );
     let refusal = app.cluster.control(0).await.promote_operator(alone).await.unwrap_err();
     assert!(refusal.message().contains("`arqon app promote search@2`"));
 

@@ -261,6 +261,7 @@ pub fn calls() -> Vec<Call> {
         promote_operator(PromoteOperatorRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
         change_canary(ChangeCanaryRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
         change_app(ChangeAppRequest, queues: vec![request!(Promotion, topic: "a.jobs")]) => ADMIN,
+        record_verdict(RecordVerdictRequest, verdict: request!(VersionVerdict, topic: "a.jobs")) => ADMIN,
         list_apps(ListAppsRequest) => ANYONE,
         list_promotions(ListPromotionsRequest) => ANYONE,
         add_policy(AddPolicyRequest) => ADMIN_POLICIES,

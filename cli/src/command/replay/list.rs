@@ -26,7 +26,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let mut replays = Replay::list(&mut control, &warn).await?;
     let request = control.request(wire::ListPromotionsRequest::default());
-    let wire::ListPromotionsResponse { promotions, canaries } =
+    let wire::ListPromotionsResponse { promotions, canaries, .. } =
         control.client().list_promotions(request).await?.into_inner();
     if args.json {
         // The listing has neither progress nor workers. A replay that was deleted in the meantime is shown as listed.

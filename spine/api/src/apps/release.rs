@@ -1,21 +1,24 @@
 //! Checks a promotion or canary of an app against its workers, and completes its command.
 
 use arqon_proto::{
+    Feature,
     lifecycle::check_version,
     wire::{
-        AppChange, AppPhase, AppVersion, Canary, ChangeAppCommand, Promotion, QueueSettingsChange, Schedule, WorkerPool,
+        AppChange, AppPhase, AppVersion, Canary, ChangeAppCommand, Promotion, QueueSettingsChange, Schedule,
+        VerdictOutcome, WorkerPool,
     },
 };
 use arqon_spine_cluster::{
     apps::observe_jobs,
     canaries::{check_score_applies, checked_score},
 };
-use arqon_spine_core::error::{Error, ErrorKind, invalid};
+use arqon_spine_core::error::{Error, ErrorKind, Unready, error, invalid};
 use arqon_spine_metadata::complete_limits;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Change, FAILOVER_TIMEOUT, RETRY_DELAY, authorize_queues, listed};
+use crate::canaries::once_workers_poll;
 
 /// The topics of the queues that `is_selected` selects, if there are any.
 fn topics_where(queues: &[Promotion], is_selected: impl Fn(&Promotion) -> bool) -> Option<String> {
@@ -28,8 +31,19 @@ impl Change<'_> {
         format!("{}@{}", self.app.name, self.request.version)
     }
 
+    fn is_hotfix(&self) -> bool {
+        self.request.verdict.as_ref().is_some_and(|verdict| verdict.outcome() == VerdictOutcome::Hotfix)
+    }
+
+    pub(super) fn keeps_verdicts(&self) -> bool {
+        self.state.require_feature(Feature::Verdicts).is_ok()
+    }
+
     pub(super) async fn add_release(&self, command: &mut ChangeAppCommand) -> Result<(), Error> {
         check_version(&self.request.version)?;
+        if self.is_hotfix() && self.request.change() == AppChange::Canary {
+            return Err(invalid("verdict", "a hotfix has no canary"));
+        }
         let live = self.app.in_phase(AppPhase::Live);
         let mut version = match self.app.in_phase(AppPhase::Canary) {
             Some(canary) if canary.version == self.request.version => {
@@ -45,7 +59,8 @@ impl Change<'_> {
                 self.add_evidence(&mut version, replaced)?;
                 self.check_approvals(&version)?;
                 if self.request.change() == AppChange::Canary {
-                    command.canaries = self.start_canary(&version, replaced, command.time_ms).await?;
+                    command.canaries =
+                        once_workers_poll(|| self.start_canary(&version, replaced, command.time_ms)).await?;
                     command.retry_of = version.queues.iter().map(|queue| self.retry_of(queue)).max().unwrap_or(0);
                 }
                 version
@@ -57,6 +72,15 @@ impl Change<'_> {
             version.queues.iter_mut().for_each(|queue| self.add_earlier_settings(queue));
         }
         version.queues.iter_mut().for_each(|queue| queue.time_ms = command.time_ms);
+        if let Some((asked, queue)) = self.request.verdict.clone().zip(version.queues.first()) {
+            let verdict = self.api.checked_verdict(self.session, asked, queue)?;
+            // Promoting the live version again only adds queues.
+            let is_live = live.is_some_and(|live| live.version == version.version);
+            command.verdict = Some(verdict).filter(|_| self.keeps_verdicts() && !is_live);
+        }
+        if self.is_hotfix() {
+            command.drain_ms = 0;
+        }
         command.version = Some(version);
         Ok(())
     }
@@ -86,7 +110,10 @@ impl Change<'_> {
 
     /// A version with the queues of its live workers.
     fn registered(&self, version: &str) -> Result<AppVersion, Error> {
-        let registered = self.workers.version(version);
+        let mut registered = self.workers.version(version);
+        for queue in registered.queues.iter_mut().filter(|_| self.keeps_verdicts()) {
+            queue.replay_unsafe = self.workers.is_replay_unsafe(queue);
+        }
         authorize_queues(self.session, &registered.queues)?;
         let name = format!("{}@{version}", self.app.name);
         if registered.queues.is_empty() {
@@ -231,13 +258,13 @@ impl Change<'_> {
     /// Empty for an added task. In a group without pools, nothing would limit the canary to its share.
     async fn find_pools(&self, queue: &Promotion, old: Option<&Promotion>) -> Result<Vec<WorkerPool>, Error> {
         let pools = match self.api.find_pools(&self.app.tenant, queue).await {
-            Err(cause) if cause.kind == ErrorKind::Invalid && queue.retires.is_empty() => Vec::new(),
+            Err(cause) if cause.kind == ErrorKind::Unready(Unready::Workers) && queue.retires.is_empty() => Vec::new(),
             found => found?,
         };
         let mut shared = queue.groups.iter().filter(|group| old.is_some_and(|old| old.groups.contains(group)));
         if let Some(group) = shared.find(|group| pools.iter().all(|pool| pool.group != **group)) {
             let message = format!("a canary needs workers of both versions in the group {group:?} of {}", queue.topic);
-            return Err(invalid("queues", message));
+            return Err(error(ErrorKind::Unready(Unready::Workers), message).about("queues"));
         }
         Ok(pools)
     }
@@ -257,12 +284,12 @@ impl Change<'_> {
                 ));
             }
             self.check_approvals(version)?;
-            for &canary in &running {
+            for &canary in running.iter().filter(|_| !self.is_hotfix()) {
                 let limits = Some(complete_limits(self.request.limits, canary.limits)?);
                 self.api.canaries.require_within_limits(&Canary { limits, ..canary.clone() }).await?;
             }
         }
-        if self.request.change() == AppChange::Promote {
+        if self.request.change() == AppChange::Promote && !self.is_hotfix() {
             self.api.require_canary_jobs(&running, self.request.limits).await?;
         }
         Ok(running.iter().map(|canary| self.canary_of(canary.promotion().clone())).collect())

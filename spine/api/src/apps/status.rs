@@ -40,6 +40,7 @@ pub(super) fn describe(state: &MetadataState, app: &App, workers: &AppWorkers) -
         versions: records.map(|record| describe_version(record, workers)).collect(),
         canaries: state.canaries_of_app(app).cloned().collect(),
         unserved: unserved(app, workers, topics),
+        verdicts: state.verdicts_of(&app.tenant).iter().filter(|it| it.app == app.name).cloned().collect(),
     }
 }
 
@@ -68,6 +69,7 @@ pub(super) fn retain_visible(status: &mut AppStatus, session: &Session) {
         !version.queues.is_empty()
     });
     status.canaries.retain(|canary| is_visible(&canary.promotion().topic));
+    status.verdicts.retain(|verdict| is_visible(&verdict.topic));
     status.unserved.retain(|topic| is_visible(topic));
 }
 
@@ -86,13 +88,16 @@ impl OperatorApi {
         for app in published.state.apps().iter().filter(|app| app.tenant == session.tenant) {
             by_app.entry(app.name.clone()).or_default();
         }
+        for verdict in published.state.verdicts_of(&session.tenant).iter().filter(|it| !it.app.is_empty()) {
+            by_app.entry(verdict.app.clone()).or_default();
+        }
         by_app.retain(|name, _| request.app.is_empty() || *name == request.app);
         let mut calls = Vec::new();
         for (name, workers) in by_app {
             let app = published.state.app_or_empty(&session.tenant, &name);
             let mut status = describe(&published.state, &app, &workers);
             retain_visible(&mut status, session);
-            if status.versions.is_empty() {
+            if status.versions.is_empty() && status.verdicts.is_empty() {
                 continue;
             }
             calls.push(async move {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use arqon_proto::provenance::REPLAY_UNSAFE_CAPABILITY;
 use arqon_proto::wire::{AppVersion, OperatorRegistration, Promotion};
 use arqon_spine_core::operators::Operators;
 
@@ -55,6 +56,11 @@ impl AppWorkers {
     /// Whether the task that serves a queue of a version sets this option in its code.
     pub fn declares(&self, queue: &Promotion, option: &str) -> bool {
         self.serving(queue).any(|worker| worker.task_options.iter().any(|name| name == option))
+    }
+
+    /// Whether the task that serves a queue of a version refuses replays without effects.
+    pub fn is_replay_unsafe(&self, queue: &Promotion) -> bool {
+        self.serving(queue).any(|worker| worker.capabilities.iter().any(|name| name == REPLAY_UNSAFE_CAPABILITY))
     }
 
     /// The processes of a version that serve one of its queues.

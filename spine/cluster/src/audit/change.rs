@@ -60,6 +60,7 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("PromoteOperator", Ordinary, &["/promotion/operator_type", "/promotion/version"]),
     ("ChangeApp", Ordinary, &["/app", "/version"]),
     ("ChangeCanary", Ordinary, &["/promotion/operator_type", "/promotion/version"]),
+    ("RecordVerdict", Ordinary, &["/verdict/app", "/verdict/operator_type", "/verdict/version"]),
     ("ChangeOperatorVersion", Ordinary, &["/operator_type", "/version"]),
     ("AddPolicy", Ordinary, &["/policy/name"]),
     ("RemovePolicy", Ordinary, &["/name"]),

@@ -92,7 +92,9 @@ fn add_apps(state: &MetadataState, by_topic: &mut HashMap<u64, Replays>) {
 /// Must follow [`add_apps`].
 fn add_removed_queues(state: &MetadataState, by_topic: &mut HashMap<u64, Replays>) {
     for app in state.apps() {
-        for version in app.versions.iter().filter(|it| it.phase() == wire::AppPhase::Retired) {
+        // After the undo of a first version, its jobs wait for the next one.
+        let is_waiting = |it: &wire::AppVersion| it.left_none_live && app.in_phase(wire::AppPhase::Live).is_none();
+        for version in app.versions.iter().filter(|it| it.phase() == wire::AppPhase::Retired && !is_waiting(it)) {
             for queue in &version.queues {
                 let Some(topic) = state.topic(&app.tenant, &queue.topic) else { continue };
                 let of_topic = by_topic.entry(topic.id).or_default();

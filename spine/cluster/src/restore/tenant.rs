@@ -17,7 +17,7 @@ pub(super) fn filter_metadata(state: &mut wire::MetadataState, tenant: &str) -> 
     #[rustfmt::skip]
     let wire::MetadataState {
         topics, circuits, replays, promotions, canaries, policies, policy_bindings, revocations, operator_stops, quotas,
-        operator_versions, schema_digests, unsafe_recoveries, apps, reserved_topics, removals,
+        operator_versions, schema_digests, unsafe_recoveries, apps, reserved_topics, removals, verdicts,
         nodes: _, node_settings: _, lease_keys: _, issuer_keys: _, archive: _, restore_hold: _, format: _,
         rebalance: _, topic_restores: _, deleted_recoveries: _,
         identified_from: _, next_group: _, next_replica: _, next_topic: _, next_circuit: _, next_edge: _, next_replay: _,
@@ -32,6 +32,7 @@ pub(super) fn filter_metadata(state: &mut wire::MetadataState, tenant: &str) -> 
     replays.retain(|it| replay_spec(it).tenant == tenant);
     promotions.retain(|it| it.tenant == tenant);
     apps.retain(|it| it.tenant == tenant);
+    verdicts.retain(|it| it.tenant == tenant);
     canaries.retain(|it| it.tenant == tenant);
     policies.retain(|it| it.tenant == tenant);
     policy_bindings.retain(|it| it.tenant == tenant);

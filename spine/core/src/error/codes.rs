@@ -7,7 +7,7 @@ use arqon_proto::{
 
 use arqon_state::IdRefusal;
 
-use super::{Error, ErrorKind, error};
+use super::{Error, ErrorKind, Unready, error};
 
 /// How many refused jobs of a batch get a reason.
 const REASON_COUNT_MAX: usize = 200;
@@ -54,6 +54,14 @@ impl From<Error> for wire::Error {
             ErrorKind::OperatorStopped => of(ErrorCode::OperatorStopped),
             // Gateways postpone a job for this code, without using an attempt.
             ErrorKind::NotApproved => Self { exact: ErrorCode::NotApproved.into(), ..of(ErrorCode::OperatorStopped) },
+            ErrorKind::Unready(cause) => {
+                let exact = match cause {
+                    Unready::Refused => ErrorCode::VersionRefused,
+                    Unready::CanaryJobs => ErrorCode::CanaryNeedsJobs,
+                    Unready::Workers => ErrorCode::WorkersNotReady,
+                };
+                Self { exact: exact.into(), ..of(ErrorCode::ValidationError) }
+            }
             ErrorKind::EffectUnknown => of(ErrorCode::EffectUnknown),
             ErrorKind::Damaged => of(ErrorCode::Damaged),
             ErrorKind::Blocked(blocked) => {
@@ -91,6 +99,9 @@ impl From<wire::Error> for Error {
             return Self { kind, message, field, retry_after_ms };
         }
         let kind = match wire_error.code() {
+            ErrorCode::ValidationError if wire_error.exact() == ErrorCode::VersionRefused => {
+                ErrorKind::Unready(Unready::Refused)
+            }
             ErrorCode::ValidationError => ErrorKind::Invalid,
             ErrorCode::AuthorizationDenied => ErrorKind::Denied,
             ErrorCode::TargetNotFound => ErrorKind::NotFound,

@@ -8,7 +8,7 @@ use super::{Error, ErrorKind};
 impl From<&Error> for Code {
     fn from(error: &Error) -> Self {
         match error.kind {
-            ErrorKind::Invalid | ErrorKind::UpgradeUnfinished => Self::InvalidRequest,
+            ErrorKind::Invalid | ErrorKind::Unready(_) | ErrorKind::UpgradeUnfinished => Self::InvalidRequest,
             ErrorKind::Denied | ErrorKind::NotApproved => Self::TopicAuthorizationFailed,
             ErrorKind::NotFound | ErrorKind::TopicRecreated => Self::UnknownTopicOrPartition,
             ErrorKind::AlreadyExists => Self::TopicAlreadyExists,

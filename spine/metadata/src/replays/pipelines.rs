@@ -26,6 +26,8 @@ use crate::{MetadataState, Topic};
 const CHILD_OFFSET_COUNT: u64 = 1 << 32;
 /// Keeps those offsets exact in JSON.
 const CHILD_RANGE_COUNT: u64 = 1 << 20;
+/// The size of a plan before [`Feature::ManyReplays`].
+const PLAN_SIZE_MAX_OLD: usize = 64 << 10;
 /// A renewal that is further in the future was timed by a wrong clock, and must not block other drivers.
 const RENEWAL_AHEAD_MS_MAX: u64 = 60_000;
 
@@ -108,8 +110,10 @@ impl MetadataState {
         use limits::{REPLAY_PLAN_SIZE_MAX, REPLAY_PLAN_SIZE_TOTAL};
         let size = new.pipeline.len();
         let total = size + self.replays_of(&new.tenant).map(|other| spec(other).pipeline.len()).sum::<usize>();
-        let problem = if size > REPLAY_PLAN_SIZE_MAX {
-            format!("the plan has {size} bytes, the limit is {REPLAY_PLAN_SIZE_MAX}; start at a later step")
+        let limit =
+            if self.format() >= Feature::ManyReplays.format() { REPLAY_PLAN_SIZE_MAX } else { PLAN_SIZE_MAX_OLD };
+        let problem = if size > limit {
+            format!("the plan has {size} bytes, the limit is {limit}; start at a later step")
         } else if total > REPLAY_PLAN_SIZE_TOTAL {
             format!(
                 "the plans of all replays would have {total} bytes, the limit is {REPLAY_PLAN_SIZE_TOTAL}; remove old \

@@ -197,6 +197,7 @@ impl MetadataState {
         restore.partitions = Vec::new();
         restore.promotions = Vec::new();
         restore.apps = Vec::new();
+        restore.verdicts = Vec::new();
     }
 
     /// Creates the topics. An error leaves some of them behind, so this runs on a copy of the state.

@@ -3,7 +3,7 @@
 use arqon_proto::{
     Feature,
     limits::{APP_COUNT_MAX, APP_VERSION_COUNT_MAX},
-    wire::{App, AppPhase, AppVersion, TopicRestore},
+    wire::{App, AppPhase, AppVersion, TopicRestore, VersionVerdict},
 };
 use arqon_spine_core::error::{Error, invalid};
 
@@ -25,6 +25,9 @@ impl MetadataState {
                 restore.apps.push(app);
             }
         }
+        let refusals = backup.verdicts_of(&restore.tenant).iter().filter(|verdict| verdict.is_refusal());
+        let own = refusals.filter(|it| it.topic == restore.topic || restore.apps.iter().any(|app| app.name == it.app));
+        restore.verdicts = own.map(|it| VersionVerdict { topic: restore.topic.clone(), ..it.clone() }).collect();
     }
 
     /// Whether an administrator has removed an app of `backup`. A deletion removes it only with its last queue.
@@ -36,6 +39,7 @@ impl MetadataState {
     }
 
     pub(super) fn restore_promotions(&mut self, restore: &TopicRestore) -> Result<(), Error> {
+        restore.verdicts.iter().try_for_each(|refusal| self.restore_verdict(refusal))?;
         if restore.promotions.is_empty() && restore.apps.is_empty() {
             return Ok(());
         }

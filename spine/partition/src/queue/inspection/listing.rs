@@ -178,7 +178,7 @@ impl<'a> JobQuery<'a> {
                 with_handovers: request.final_outcomes,
                 operator_id: request.worker.clone(),
                 before,
-                since_ms: request.since_ms,
+                since_ms: request.since_ms.max(request.ended_since_ms),
                 limit: self.limit().max(RESULT_COUNT_MIN) as u32,
                 timeout_ms: left.as_millis() as u32,
                 ..Default::default()
