@@ -103,6 +103,12 @@ impl From<arqon_sdk::Error> for Error {
     }
 }
 
+impl From<arqon_replay::PromoteError> for Error {
+    fn from(refused: arqon_replay::PromoteError) -> Self {
+        refused.error.into()
+    }
+}
+
 impl From<arqon_admin::Error> for Error {
     fn from(error: arqon_admin::Error) -> Self {
         let text = error.to_string();

@@ -3,13 +3,11 @@
 //! ```text
 //!   replays    starts a replay on each queue that has earlier results
 //!   queues     checks that all queues of a version are known and have a worker
-//!   evidence   checks each queue's replay, as the promotion of a single queue does
 //!   promotion  promotes or undoes the version on all queues, in one metadata change
 //!   release    all of these in one resumable run, on the jobs that sample.rs selects
 //!   status     the versions, their workers, and when those can stop
 //! ```
 
-mod evidence;
 mod promotion;
 mod queues;
 mod release;
@@ -17,8 +15,8 @@ mod replays;
 mod sample;
 mod status;
 
-pub use evidence::{Check, Compared};
-pub use promotion::{Change, ReleaseOptions, forget, promote, undo};
+pub use promotion::{Change, forget, promote, undo};
 pub use release::{Release, ReleaseSettings, Stop};
 pub use replays::{ReplayOptions, replay};
 pub use status::{document, list, status, summary, version_in};
+pub(crate) use status::{is_live_on, record, served_queues};

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use arqon_admin::{Control, Error, Progress, ProgressFn};
-use arqon_proto::wire::{self, AttemptCounts, Canary, CanaryPhase, OutcomeCounts, WorkerPool};
+use arqon_admin::Error;
+use arqon_proto::wire::{self, AttemptCounts, Canary, CanaryPhase, OutcomeCounts};
 use serde_json::{Value, json};
 
-use super::promote::{Promoted, find_promotion, list_promotions, submit};
-use super::{PromoteOptions, promotion_document, retire};
+use super::promotion_document;
 
 /// The share and limits of a canary. An absent limit keeps its value, or gets the default.
 #[derive(Clone, Debug, Default)]
@@ -53,70 +52,6 @@ impl CanaryOptions {
     }
 }
 
-/// The last canary of the version of the replay `name`, even if that replay has been deleted.
-///
-/// # Errors
-/// The replay is unknown, or the control plane is unreachable.
-pub async fn canary_of(control: &mut Control, name: &str) -> Result<Option<Canary>, Error> {
-    let promotion = find_promotion(control, name).await?;
-    last_canary(control, &promotion).await
-}
-
-pub(super) async fn last_canary(control: &mut Control, promotion: &wire::Promotion) -> Result<Option<Canary>, Error> {
-    Ok(list_promotions(control, &promotion.topic).await?.canaries.into_iter().find(|it| it.is_for(promotion)))
-}
-
-pub(super) async fn change(
-    control: &mut Control,
-    promotion: wire::Promotion,
-    request: wire::ChangeCanaryRequest,
-) -> Result<Canary, Error> {
-    let request = control.request(wire::ChangeCanaryRequest { promotion: Some(promotion), ..request });
-    Ok(control.client().change_canary(request).await?.into_inner())
-}
-
-/// Changes or completes a running canary. Its replay was compared at its start.
-pub(super) async fn advance(
-    control: &mut Control,
-    name: &str,
-    running: &Canary,
-    request: wire::ChangeCanaryRequest,
-    options: &PromoteOptions,
-    progress: ProgressFn<'_>,
-) -> Result<Promoted, Error> {
-    let promotion = running.promotion().clone();
-    let operator = promotion.operator();
-    if !options.retire.is_empty() && options.retire != promotion.retires {
-        let retires = promotion.retires.join(", ");
-        return Err(Error::invalid_argument(format!("the canary of {operator} retires {retires}; omit --retire")));
-    }
-    if options.condition.is_some() || options.min_jobs.is_some() || options.diff.score.is_some() {
-        progress(Progress::Warning("the canary is already running, so its replay is not compared again".to_owned()));
-    }
-    if request.share < Canary::SHARE_ALL {
-        let changed = change(control, promotion.clone(), request).await?;
-        let is_new = (changed.share, changed.limits) != (running.share, running.limits);
-        return Ok(Promoted { promotion, is_new, canary: Some(changed), rule_warnings: Vec::new() });
-    }
-    let earlier = list_promotions(control, &promotion.topic).await?.promotions;
-    let blocker = match retire::unmet_needs(control, name, &promotion, &earlier).await {
-        Err(error) if error.code() == "TARGET_NOT_FOUND" => missing_labels(&running.pools),
-        checked => checked?,
-    };
-    if let Some(reason) = blocker {
-        return Err(Error::failed(format!("cannot promote {operator}: {reason}")));
-    }
-    if request.score.is_some() || request.limits.is_some_and(|limits| limits != wire::CanaryLimits::default()) {
-        change(control, promotion.clone(), wire::ChangeCanaryRequest { share: running.share, ..request }).await?;
-    }
-    let promotion = submit(control, promotion, false).await?;
-    let canary = last_canary(control, &promotion).await?;
-    for warning in evidence_warnings(canary.as_ref().unwrap_or(running)) {
-        progress(Progress::Warning(warning));
-    }
-    Ok(Promoted { canary, promotion, is_new: true, rule_warnings: Vec::new() })
-}
-
 /// What a completed canary has not shown.
 pub(crate) fn evidence_warnings(canary: &Canary) -> Vec<String> {
     let [old_jobs, jobs] = counts(canary).map(|side| side.jobs);
@@ -132,17 +67,6 @@ pub(crate) fn evidence_warnings(canary: &Canary) -> Vec<String> {
         warnings.push(format!("of the canary's handovers, {open} are still open and {unknown} unknown"));
     }
     warnings
-}
-
-/// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
-fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
-    let offered = |pool: &WorkerPool| {
-        Vec::from_iter(pool.labels.iter().filter(|it| !it.starts_with(arqon_proto::SCHEMA_LABEL_PREFIX)).cloned())
-    };
-    let is_covered =
-        |old: &Vec<String>| pools.iter().any(|new| new.canary && old.iter().all(|it| new.labels.contains(it)));
-    let labels = pools.iter().map(offered).find(|labels| !is_covered(labels))?.join(",");
-    Some(format!("only the old version has workers with the labels {labels}; start one, or promote a new replay"))
 }
 
 /// Of the old version and of the canary.

@@ -87,6 +87,11 @@ impl Diff {
         step.map_or(&self.originals_info.producers, |step| &step.producers)
     }
 
+    /// Whether its jobs have run `topic` on the new version.
+    pub(crate) fn has_run(&self, topic: &str) -> bool {
+        (self.pipeline.is_some() || self.replay.spec.source == topic) && self.lack_of_evidence(topic, None).is_none()
+    }
+
     /// Why a pipeline replay that passes is no evidence for its step `topic`.
     pub(crate) fn lack_of_evidence(&self, topic: &str, min_jobs: Option<u64>) -> Option<String> {
         let count = self.pipeline.as_ref()?.steps.get(topic).map_or(0, |step| step.evidence_count);

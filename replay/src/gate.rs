@@ -8,6 +8,7 @@ use arqon_proto::wire::ReplayPhase;
 use arqon_sdk::Client;
 use serde_json::{Map, Value};
 
+use super::candidate::Candidate;
 use super::diff::compare;
 use super::{Diff, PromoteOptions};
 
@@ -35,6 +36,52 @@ impl From<String> for Blocked {
     }
 }
 
+/// What the gate has decided about a version.
+#[derive(Clone, Debug, Default)]
+pub struct Judgement {
+    pub(crate) findings: Vec<(Decision, String)>,
+    /// The jobs that were compared.
+    pub job_count: u64,
+}
+
+impl Judgement {
+    pub fn decision(&self) -> Decision {
+        self.findings.iter().map(|(decision, _)| *decision).max().unwrap_or(Decision::Pass)
+    }
+
+    /// The open findings.
+    pub fn reason(&self) -> String {
+        Vec::from_iter(self.findings.iter().map(|(_, reason)| reason.as_str())).join(". ")
+    }
+
+    /// The names with which it would pass.
+    pub fn to_accept(&self) -> Option<Vec<&str>> {
+        None
+    }
+
+    /// The names that were used.
+    pub fn accepted(&self) -> Vec<&str> {
+        Vec::new()
+    }
+}
+
+/// Judges the compared replays of a version, and whether each queue has evidence.
+pub(crate) fn judge(candidate: &Candidate, options: &PromoteOptions) -> Result<Judgement, Error> {
+    let mut judgement = Judgement::default();
+    for diff in &candidate.compared {
+        judgement.job_count += diff.summary.counts.selected();
+        let decision = diff.summary.verdict.decision.max(Decision::Inconclusive);
+        judgement.findings.extend(check(diff, options)?.map(|blocked| (decision, blocked.to_string())));
+    }
+    for queue in candidate.queues.iter().filter(|queue| !candidate.is_exempt(queue, options)) {
+        let is_needed = !queue.is_unsafe && (queue.has_results || queue.is_live);
+        if is_needed && !candidate.compared.iter().any(|diff| diff.has_run(&queue.topic)) {
+            judgement.findings.push((Decision::Inconclusive, format!("{}: it has no replay", queue.topic)));
+        }
+    }
+    Ok(judgement)
+}
+
 /// The reason why the promotion is blocked, if it is: the replay is incomplete, or its comparison does not meet
 /// `options`. [`promote`](fn@super::promote) also checks the workers and their approval.
 ///
@@ -58,7 +105,7 @@ pub async fn preview_promotion(
     if !diff.replay.has_ended() || (diff.originals_info.own_count == 0 && diff.groups.len() <= 1) {
         return check(diff, options);
     }
-    match compare(client, control, &diff.replay.spec.name, options.diff.clone(), true, &|_| {}).await {
+    match compare(client, control, &diff.replay.spec.name, options.check.diff.clone(), true, &|_| {}).await {
         Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument) => Ok(Some(error.to_string().into())),
         compared => check(&compared?, options),
     }
@@ -73,7 +120,8 @@ pub(crate) fn check(diff: &Diff, options: &PromoteOptions) -> Result<Option<Bloc
         return Ok(Some("its replay is incomplete: retention removed some of its jobs".to_owned().into()));
     }
     let is_cancelled = replay.state.phase() == ReplayPhase::Cancelled;
-    let gate = Gate { condition: options.condition.as_deref(), min_jobs: options.min_jobs, is_cancelled };
+    let own = options.check_of(&replay.spec.source);
+    let gate = Gate { condition: own.condition.as_deref(), min_jobs: own.min_jobs, is_cancelled };
     let left_out = diff.originals_info.not_live_count;
     if let Some(lack) = gate.lack_of_jobs(summary).filter(|_| left_out > 0) {
         let cause = format!("the live version has too few results, and other versions ran {left_out} of the jobs");

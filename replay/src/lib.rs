@@ -3,8 +3,8 @@
 //! ```text
 //!   diff      results.rs reads the replay's results, original.rs the original ones; calls.rs their calls;
 //!             live.rs says which count; arqon-compare compares them; inputs.rs reads the jobs that a report shows
-//!   promote   diff, then gate.rs checks the verdict and retire.rs the old versions; manifest.rs records the outcome;
-//!             canary.rs gives the version a share of the live jobs first
+//!   promote   candidate.rs compares the replays of an operator or an app, and gate.rs judges them; the cluster stores
+//!             the verdict, and manifest.rs the outcome; canary.rs gives the version a share of the live jobs first
 //!   pipeline  replays a job with all its steps
 //!   eval      saves jobs as an evaluation set, and replays a set on another bus
 //!   app       replays, releases and undoes a version on all queues of an app
@@ -19,6 +19,7 @@
 pub mod app;
 mod calls;
 mod canary;
+mod candidate;
 mod contents;
 mod description;
 mod diff;
@@ -33,27 +34,27 @@ mod original;
 pub mod pipeline;
 mod promote;
 mod results;
-mod retire;
 mod safety;
 mod score;
 mod skipped;
 mod start;
 mod status;
-mod undo;
 pub mod verdict;
 mod wait;
 
 pub use arqon_compare::ScoreSettings;
 pub(crate) use canary::evidence_warnings;
-pub use canary::{CanaryOptions, canary_document, canary_of, canary_text};
+pub use canary::{CanaryOptions, canary_document, canary_text};
 pub use description::Replay;
 pub use diff::{Diff, DiffOptions, diff};
-pub use gate::{Blocked, preview_promotion, promotion_blocker};
+pub use gate::{Blocked, Judgement, preview_promotion, promotion_blocker};
 pub use manifest::{Manifest, Range};
 pub(crate) use operator::listed as listed_operators;
 pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};
-pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
-pub(crate) use promote::{check_replay, evidence_caveats, list_promotions, replaced_versions};
+pub(crate) use promote::list_promotions;
+pub use promote::{
+    Check, Obstacle, PromoteError, PromoteOptions, Promoted, Undone, canary_of, promote, undo_promotion,
+};
 pub use results::publish_times;
 pub use safety::check_replay_safety;
 pub(crate) use score::{Expected, ids_of, read_table};
@@ -63,5 +64,4 @@ pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};
 pub use status::{
     Throughput, document, promotion_document, retired_operators, status, status_document, steps_document,
 };
-pub use undo::{UndoOutcome, undo_outcome};
 pub use wait::until_done;

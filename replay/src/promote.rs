@@ -1,223 +1,327 @@
-//! Promotes a replayed version, so that it receives the live jobs instead of the retired versions.
+//! The one promotion of an app or an operator: gate, verdict, workers and manifests. Only the last request differs.
 //!
-//! The comparison is checked only here, in the client. The server requires the admin permission, a live worker of
-//! the new version and, where configured, its approval, but does not repeat these checks.
+//! The replays are judged here, in the client. The server stores the verdict, refuses a version that was refused, and
+//! checks workers, approvals and a canary's limits.
 
-use std::collections::BTreeSet;
+mod operator;
+mod retire;
+mod undo;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use arqon_admin::{Control, Error, Progress, ProgressFn};
-use arqon_compare::{Decision, PathStatus, RuleWarning, Verdict};
-use arqon_proto::wire;
-use arqon_sdk::Client;
+use arqon_compare::{Decision, PathStatus, Summary};
+use arqon_proto::wire::{self, AppPhase, Promotion, VerdictOutcome, VerdictSource, VersionVerdict};
 
-use super::canary::{self, CanaryOptions, last_canary};
-use super::diff::compare;
-use super::gate::{self, Blocked};
-use super::retire::{Retirement, unmet_needs};
-use super::{Diff, DiffOptions, Manifest, Replay, list_operators};
-use crate::lifecycle::list_versions;
+pub use self::operator::{Promoted, canary_of, promote};
+pub use self::undo::{Undone, undo_promotion};
+use crate::candidate::Candidate;
+use crate::gate::{self, Judgement};
+use crate::{CanaryOptions, Diff, DiffOptions, Manifest};
 
-const PIPELINE_REFUSAL: &str = "a pipeline replay promotes a queue only if it replays history, and exactly one queue has \
-    a new version; use `arqon app promote`, or replay one new version at a time";
-
-/// What to retire, and what the comparison must show.
+/// What a replay must show.
 #[derive(Clone, Debug, Default)]
-pub struct PromoteOptions {
+pub struct Check {
     /// How to compare the results.
     pub diff: DiffOptions,
-    /// The versions that receive no new jobs after the promotion. For a canary, the default is the last promoted
-    /// version and those that produced the original results.
-    pub retire: Vec<String>,
-    /// An expression over the comparison's figures that must be true. Without one, the verdict must be a pass.
+    /// An expression over the comparison's figures that must be true.
     pub condition: Option<String>,
     /// The number of jobs that must have succeeded in both versions. Defaults to 1; required for a cancelled replay.
     pub min_jobs: Option<u64>,
+}
+
+/// What a version must show, and what becomes of the version that it replaces.
+#[derive(Clone, Debug, Default)]
+pub struct PromoteOptions {
+    /// For the queues that are not in `queue_checks`.
+    pub check: Check,
+    pub queue_checks: BTreeMap<String, Check>,
+    /// The names of the findings to accept.
+    pub accept: Vec<String>,
+    /// The version's own name, `NAME@VERSION`: promotes it whatever its verdict is or was.
+    pub overrides: Option<String>,
+    /// Why an app's version is promoted without a replay, a canary or a drain.
+    pub hotfix: Option<String>,
+    /// The queues of an app to promote without evidence.
+    pub without_replay: Vec<String>,
     /// Gives the version only a share of the live jobs, or changes that share.
     pub canary: Option<CanaryOptions>,
+    /// The versions of an operator that receive no new jobs afterwards. Defaults to the last promoted version and those
+    /// that produced the original results.
+    pub retire: Vec<String>,
+    /// The queues of an app that its workers do not declare. A first release needs them all.
+    pub queues: Vec<String>,
+    /// The queues that the app's version may leave without a worker.
+    pub remove: Vec<String>,
+    /// For an app's first release: the version that has served so far. Defaults to the only other running one.
+    pub replaces: Option<String>,
+    /// How long the app's replaced version may finish its pipelines. Defaults to 24 hours.
+    pub drain: Option<Duration>,
+    /// How long their jobs may be without workers meanwhile. Defaults to 30 seconds.
+    pub drain_grace: Option<Duration>,
+    /// Checks an app's version, and changes nothing.
+    pub dry_run: bool,
 }
 
-/// A promotion that is in effect.
+impl PromoteOptions {
+    /// The check of the replays that start at `topic`.
+    pub fn check_of(&self, topic: &str) -> &Check {
+        self.queue_checks.get(topic).unwrap_or(&self.check)
+    }
+
+    /// Whether the version gets less than all live jobs.
+    pub(crate) fn is_trial(&self) -> bool {
+        self.hotfix.is_none() && self.canary.as_ref().is_some_and(|canary| canary.share < 1.0)
+    }
+}
+
+/// Why a version was not promoted.
 #[derive(Clone, Debug)]
-pub struct Promoted {
-    /// The promotion as the cluster stores it.
-    pub promotion: wire::Promotion,
-    /// `false` if an equivalent promotion was already in effect.
-    pub is_new: bool,
-    /// The version's canary, if it has had one. While that runs, the promotion is not complete.
-    pub canary: Option<wire::Canary>,
-    /// The comparison rules that had no effect. They are also reported as warnings.
-    pub rule_warnings: Vec<RuleWarning>,
+pub struct PromoteError {
+    /// Its message names no option, because each interface has its own names.
+    pub error: Error,
+    pub obstacle: Option<Box<Obstacle>>,
 }
 
-/// Compares the replay `name`, and promotes its version if the comparison passes.
-///
-/// # Errors
-/// The comparison does not pass, the new version has no live worker or lacks a required approval, or the control plane
-/// rejects the request.
-pub async fn promote(
-    client: &Client,
-    control: &mut Control,
-    name: &str,
-    options: PromoteOptions,
-    progress: ProgressFn<'_>,
-) -> Result<Promoted, Error> {
-    let target = find_promotion(control, name).await?;
-    let wire::ListPromotionsResponse { promotions, canaries, .. } = list_promotions(control, &target.topic).await?;
-    let known_canary = canaries.into_iter().find(|canary| canary.is_for(&target));
-    let request = options.canary.as_ref().map(|canary| canary.request(known_canary.as_ref())).transpose()?;
-    let trial = request.clone().filter(|request| request.share < wire::Canary::SHARE_ALL);
-    match &known_canary {
-        Some(known) if known.is_aborted() && trial.as_ref().is_none_or(|trial| trial.retry_of == 0) => {
-            return Err(Error::failed(known.refusal()));
-        }
-        Some(known) if known.is_running() && options.canary.is_some() => {
-            return canary::advance(control, name, known, request.unwrap_or_default(), &options, progress).await;
-        }
-        _ if options.canary.is_some() => {
-            let last = promotions.into_iter().rfind(|other| other.operator_type == target.operator_type);
-            if let Some(promotion) = last.filter(|last| last.version == target.version) {
-                return Ok(Promoted { promotion, is_new: false, canary: known_canary, rule_warnings: Vec::new() });
+/// What blocks a promotion, if an option can remove it.
+#[derive(Clone, Debug)]
+pub enum Obstacle {
+    /// The gate has open findings.
+    Findings(Judgement),
+    /// These queues have no worker, and are not in [`PromoteOptions::remove`].
+    MissingWorkers(Vec<String>),
+    /// These queues of a first release are neither declared nor in [`PromoteOptions::queues`].
+    UndeclaredQueues(Vec<String>),
+}
+
+impl PromoteError {
+    pub(crate) fn new(message: impl std::fmt::Display, obstacle: Obstacle) -> Self {
+        Self { error: Error::failed(message), obstacle: Some(Box::new(obstacle)) }
+    }
+
+    /// The names for [`PromoteOptions::accept`] with which the gate would pass, if there are any.
+    pub fn to_accept(&self) -> Option<Vec<&str>> {
+        let Some(Obstacle::Findings(judgement)) = self.obstacle.as_deref() else { return None };
+        judgement.to_accept()
+    }
+}
+
+impl From<Error> for PromoteError {
+    fn from(error: Error) -> Self {
+        Self { error, obstacle: None }
+    }
+}
+
+/// What the last request of a promotion carries.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Admission {
+    /// Empty if the version's canary is running.
+    pub queues: Vec<Promotion>,
+    /// `None` leaves the stored verdict as it is.
+    pub verdict: Option<VersionVerdict>,
+}
+
+impl Candidate {
+    /// Does everything that comes before the last request of a promotion.
+    pub(crate) async fn admit(
+        &self,
+        control: &mut Control,
+        options: &PromoteOptions,
+        progress: ProgressFn<'_>,
+    ) -> Result<Admission, PromoteError> {
+        self.check_exceptions(options)?;
+        let mut admission = if self.phase == AppPhase::Canary {
+            let Check { diff, condition, min_jobs } = &options.check;
+            let has_checks = condition.is_some() || min_jobs.is_some() || diff.score.is_some();
+            if !self.is_release && (has_checks || !options.queue_checks.is_empty()) {
+                progress(Progress::Warning("the canary is already running, so no replay is compared again".to_owned()));
             }
-            if trial.is_none() {
-                let operator = target.operator();
-                return Err(Error::failed(format!("{operator} has no canary to complete; start with a smaller share")));
+            Admission { queues: Vec::new(), verdict: self.verdict(None, options) }
+        } else {
+            let admitted = Box::pin(self.admit_new(control, options, progress)).await;
+            admitted
+                .map_err(|it| PromoteError { error: it.error.at(format!("cannot promote {}", self.name())), ..it })?
+        };
+        // A hotfix ends no refusal, so its override is a verdict of its own.
+        if options.hotfix.is_some()
+            && !options.dry_run
+            && let Some(verdict) = admission.verdict.as_mut().filter(|_| options.overrides.is_some())
+        {
+            crate::verdict::record(control, verdict.clone(), progress).await?;
+            verdict.set_outcome(VerdictOutcome::Hotfix);
+        }
+        Ok(admission)
+    }
+
+    async fn admit_new(
+        &self,
+        control: &mut Control,
+        options: &PromoteOptions,
+        progress: ProgressFn<'_>,
+    ) -> Result<Admission, PromoteError> {
+        if options.canary.is_some() && options.hotfix.is_none() && !options.is_trial() {
+            return Err(Error::failed("it has no canary to complete; start with a smaller share").into());
+        }
+        self.check_queues(options)?;
+        let judgement = match options.hotfix {
+            None => self.decide(control, options, progress).await?,
+            Some(_) => Judgement::default(),
+        };
+        let listed = list_promotions(control, "").await?;
+        let queues = self.promotions(&listed.promotions, options);
+        let mut admission = Admission { queues, verdict: self.verdict(Some(&judgement), options) };
+        if judgement.decision() != Decision::Pass && options.overrides.is_none() {
+            // What else is wrong would only show at the next attempt.
+            let other =
+                self.try_out(control, &self.unjudged(admission, options), &listed, options, &|_| {}).await.err();
+            let other = other.map(|error| format!(". Also, {error}")).unwrap_or_default();
+            return Err(PromoteError::new(format!("{}{other}", judgement.reason()), Obstacle::Findings(judgement)));
+        }
+        self.try_out(control, &admission, &listed, options, progress).await?;
+        let unchecked = options.without_replay.iter().map(|topic| format!("{topic}: its results are not checked"));
+        unchecked.for_each(|warning| progress(Progress::Warning(warning)));
+        // A manifest implies a promotion, so it is recorded last, and not for a repeat.
+        for diff in &self.compared {
+            let source = &diff.replay.spec.source;
+            caveats(&diff.summary).for_each(|caveat| progress(Progress::Warning(format!("{source}: {caveat}"))));
+            let is_new =
+                |it: &Promotion| !last_promotion(&listed.promotions, it).is_some_and(|last| last.has_effect_of(it));
+            let own = admission.queues.iter_mut().filter(|it| it.replay == diff.replay.id() && is_new(it));
+            let own = Vec::from_iter(own);
+            if !options.dry_run && !own.is_empty() {
+                let condition = options.check_of(source).condition.clone();
+                let manifest = Manifest { condition, ..Manifest::of(&self.client, diff).await? };
+                let position = manifest.record(&self.client, &diff.replay).await?;
+                own.into_iter().for_each(|queue| queue.manifest.clone_from(&position));
             }
         }
-        _ => {}
+        Ok(admission)
     }
-    let operator = target.operator();
-    let blocked = |reason: String| Error::failed(format!("cannot promote {operator}: {reason}"));
-    let replay = promoted_replay(control, name).await?;
-    if replay.spec.is_pipeline() {
-        return Err(blocked(PIPELINE_REFUSAL.to_owned()));
-    }
-    let (compared, blocker) = check_replay(client, control, name, &options, progress).await?;
-    blocker.map_or(Ok(()), |reason| Err(blocked(reason.to_string())))?;
-    compared.lack_of_evidence(&target.topic, options.min_jobs).map_or(Ok(()), |reason| Err(blocked(reason)))?;
-    let earlier = list_promotions(control, &replay.spec.source).await?.promotions;
-    let mut promotion = wire::Promotion { retires: options.retire, ..promotion_for(&replay) };
-    let producers = compared.producers(&target.topic);
-    let known = &compared.operators[..];
-    let last = earlier.iter().rfind(|other| other.operator_type == promotion.operator_type);
 
-    if options.canary.is_some() && promotion.retires.is_empty() {
-        promotion.retires = replaced_versions(&compared, &promotion, &earlier);
+    /// Runs the checks of a promotion that need no replay, and changes nothing.
+    pub(crate) async fn check_workers(
+        &self,
+        control: &mut Control,
+        options: &PromoteOptions,
+    ) -> Result<(), PromoteError> {
+        self.check_exceptions(options)?;
+        self.check_queues(options)?;
+        let listed = list_promotions(control, "").await?;
+        let admission = Admission { queues: self.promotions(&listed.promotions, options), verdict: None };
+        Ok(self.try_out(control, &self.unjudged(admission, options), &listed, options, &|_| {}).await?)
     }
-    let retirement = Retirement { promotion: &promotion, producers, known, earlier: &earlier };
-    let warning = retirement.check().map_err(blocked)?;
-    promotion.retired_operators = retirement.other_operators();
-    // A recorded manifest implies a promotion, so none is recorded if there is no worker or the promotion is a repeat.
-    if replay.operators.is_empty() {
-        return Err(blocked(
-            "none of its workers is running, so jobs would not be processed; start one first".to_owned(),
-        ));
-    }
-    // During a canary, the old version keeps the jobs that only it can run.
-    if trial.is_none()
-        && let Some(reason) = unmet_needs(control, name, &promotion, &earlier).await?
-    {
-        return Err(blocked(reason));
-    }
-    warning.into_iter().chain(evidence_caveats(&compared)).for_each(|warning| progress(Progress::Warning(warning)));
 
-    let is_new = last.is_none_or(|last| !last.has_effect_of(&promotion));
-    if is_new {
-        let manifest = Manifest { condition: options.condition, ..Manifest::of(client, &compared).await? };
-        promotion.manifest = manifest.record(client, &compared.replay).await?;
+    /// Asks the gate. A failure is stored as a refusal, and so is a pass of a running canary, which may end one.
+    pub(crate) async fn decide(
+        &self,
+        control: &mut Control,
+        options: &PromoteOptions,
+        progress: ProgressFn<'_>,
+    ) -> Result<Judgement, Error> {
+        let judgement = gate::judge(self, options)?;
+        let is_stored = match judgement.decision() {
+            Decision::Fail => true,
+            Decision::Pass => self.phase == AppPhase::Canary,
+            Decision::Inconclusive => false,
+        };
+        let is_stored = is_stored && !options.dry_run && options.overrides.is_none();
+        if let Some(verdict) = self.verdict(Some(&judgement), options).filter(|_| is_stored) {
+            crate::verdict::record(control, verdict, progress).await?;
+        }
+        Ok(judgement)
     }
-    let promotion = match trial {
-        Some(request) => canary::change(control, promotion, request).await?.promotion.unwrap_or_default(),
-        None => submit(control, promotion, false).await?,
-    };
-    let canary = last_canary(control, &promotion).await?;
-    Ok(Promoted { promotion, is_new, canary, rule_warnings: compared.summary.rule_warnings })
-}
 
-/// Compares the replay `name`, and returns why that comparison, or a missing approval, blocks a promotion.
-pub(crate) async fn check_replay(
-    client: &Client,
-    control: &mut Control,
-    name: &str,
-    options: &PromoteOptions,
-    progress: ProgressFn<'_>,
-) -> Result<(Diff, Option<Blocked>), Error> {
-    let compared = compare(client, control, name, options.diff.clone(), true, progress).await?;
-    compared.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
-    let blocker = match missing_approval(control, &compared.replay).await {
-        Some(reason) => Some(reason.into()),
-        None => gate::check(&compared, options)?,
-    };
-    Ok((compared, blocker))
-}
+    fn check_exceptions(&self, options: &PromoteOptions) -> Result<(), Error> {
+        let name = self.name();
+        if let Some(other) = options.overrides.as_ref().filter(|other| **other != name) {
+            return Err(Error::invalid_argument(format!("the override names {other:?}, but the version is {name}")));
+        }
+        if options.hotfix.as_ref().is_some_and(|reason| reason.trim().is_empty()) {
+            return Err(Error::invalid_argument("a hotfix needs a reason"));
+        }
+        Ok(())
+    }
 
-/// The last promoted version, and those that produced original results and are not retired yet.
-pub(crate) fn replaced_versions(
-    compared: &Diff,
-    promotion: &wire::Promotion,
-    earlier: &[wire::Promotion],
-) -> Vec<String> {
-    let wire::Promotion { topic, operator_type, version: new, .. } = promotion;
-    let last = earlier.iter().rfind(|other| other.operator_type == *operator_type);
-    let produced = compared
-        .producers(topic)
-        .iter()
-        .filter(|(id, version)| {
-            !version.is_empty() && wire::Promotion::admit(earlier, operator_type, id, version, true)
+    /// The verdict to store. A live version keeps the one with which it was promoted.
+    fn verdict(&self, judgement: Option<&Judgement>, options: &PromoteOptions) -> Option<VersionVerdict> {
+        let reason = options.hotfix.clone().or_else(|| judgement.map(Judgement::reason)).unwrap_or_default();
+        let outcome = match (&options.overrides, &options.hotfix) {
+            _ if self.phase == AppPhase::Live => return None,
+            (Some(_), _) => VerdictOutcome::Overridden,
+            (None, Some(_)) => VerdictOutcome::Hotfix,
+            (None, None) if judgement?.decision() == Decision::Pass => VerdictOutcome::Passed,
+            (None, None) => VerdictOutcome::Refused,
+        };
+        Some(VersionVerdict {
+            outcome: outcome.into(),
+            source: if self.is_release { VerdictSource::Release } else { VerdictSource::Promotion }.into(),
+            reason,
+            accepted: judgement.into_iter().flat_map(Judgement::accepted).map(str::to_owned).collect(),
+            job_count: judgement.map_or(0, |judgement| judgement.job_count),
+            ..self.last_verdict.clone()
         })
-        .map(|(_, version)| version);
-    let old: BTreeSet<_> = produced.chain(last.map(|last| &last.version)).cloned().collect();
-    old.into_iter().filter(|version| version != new).collect()
-}
-
-/// What a comparison that allows a promotion does not show.
-pub(crate) fn evidence_caveats(compared: &Diff) -> Vec<String> {
-    not_compared_warning(compared).into_iter().chain(verdict_warnings(&compared.summary.verdict)).collect()
-}
-
-/// Undoes the unfinished canary of the replay `name`, or else the last promotion of its operator and topic. Returns that
-/// promotion.
-///
-/// # Errors
-/// There is no such promotion, or the control plane is unreachable or rejects the request.
-pub async fn undo_promotion(control: &mut Control, name: &str) -> Result<wire::Promotion, Error> {
-    let promotion = find_promotion(control, name).await?;
-    if last_canary(control, &promotion).await?.is_some_and(|canary| canary.is_running() || canary.is_aborted()) {
-        let undo = wire::ChangeCanaryRequest { undo: true, ..Default::default() };
-        return Ok(canary::change(control, promotion, undo).await?.promotion.unwrap_or_default());
     }
-    submit(control, promotion, true).await
+
+    /// `admission` as if the gate had passed on any number of jobs.
+    fn unjudged(&self, admission: Admission, options: &PromoteOptions) -> Admission {
+        let pass = Judgement { job_count: u64::MAX, ..Judgement::default() };
+        Admission { verdict: self.verdict(Some(&pass), options), ..admission }
+    }
+
+    /// The promotion of each queue, with the newest replay that has run it.
+    fn promotions(&self, earlier: &[Promotion], options: &PromoteOptions) -> Vec<Promotion> {
+        let mut promotions = Vec::new();
+        for queue in &self.queues {
+            let runs = |diff: &&Diff| !self.is_app() || diff.has_run(&queue.topic);
+            let diff = self.compared.iter().filter(runs).max_by_key(|diff| diff.replay.state.number);
+            let mut promotion = Promotion {
+                topic: queue.topic.clone(),
+                operator_type: queue.operator_type.clone(),
+                matches_id: queue.matches_id,
+                version: self.version.clone(),
+                retires: options.retire.clone(),
+                replay: diff.map(|diff| diff.replay.id()).unwrap_or_default(),
+                ..Default::default()
+            };
+            // The server retires an app's live version.
+            let producers = diff.filter(|_| !queue.is_live).map(|diff| diff.producers(&queue.topic));
+            retire::complete(&mut promotion, self, producers, earlier);
+            promotions.push(promotion);
+        }
+        promotions
+    }
+
+    /// Whether the last request would be accepted.
+    async fn try_out(
+        &self,
+        control: &mut Control,
+        admission: &Admission,
+        listed: &wire::ListPromotionsResponse,
+        options: &PromoteOptions,
+        progress: ProgressFn<'_>,
+    ) -> Result<(), Error> {
+        if self.is_app() {
+            self.change_app(control, admission.clone(), options, true).await.map(drop)
+        } else {
+            operator::check(control, self, admission, &listed.promotions, options, progress).await
+        }
+    }
 }
 
-/// The promotions and canaries of `topic`, or of all topics if it is empty.
+/// The promotions, canaries and verdicts of `topic`, or of all topics if it is empty.
 pub(crate) async fn list_promotions(control: &mut Control, topic: &str) -> Result<wire::ListPromotionsResponse, Error> {
     let request = control.request(wire::ListPromotionsRequest { topic: topic.to_owned() });
     Ok(control.client().list_promotions(request).await?.into_inner())
 }
 
-pub(super) async fn submit(
-    control: &mut Control,
-    promotion: wire::Promotion,
-    undo: bool,
-) -> Result<wire::Promotion, Error> {
-    let request = control.request(wire::PromoteOperatorRequest { promotion: Some(promotion), undo, verdict: None });
-    Ok(control.client().promote_operator(request).await?.into_inner().promotion.unwrap_or_default())
+/// The last of `earlier` with the topic and operator of `promotion`.
+fn last_promotion<'a>(earlier: &'a [Promotion], promotion: &Promotion) -> Option<&'a Promotion> {
+    earlier.iter().rfind(|it| it.topic == promotion.topic && it.operator_type == promotion.operator_type)
 }
 
-/// Why the server would refuse the promotion for lack of an approval, so that no manifest is recorded for it. `None` also if
-/// the approvals cannot be listed; the server decides then.
-async fn missing_approval(control: &mut Control, replay: &Replay) -> Option<String> {
-    let listed = list_versions(control, "").await.ok().filter(|listed| listed.require_approval)?;
-    let approved = listed.versions.iter().filter(|record| record.stage() == wire::Stage::Production);
-    let approved: Vec<_> = approved.map(wire::OperatorVersion::name).collect();
-    let workers = replay.operators.iter().filter_map(|worker| worker.registration.as_ref());
-    let mut names = workers.map(|worker| format!("{}@{}", worker.operator_type, worker.version));
-    let name = names.find(|name| !approved.contains(name))?;
-    Some(format!("{name} is not approved for production; run `arqon operator approve {name} --stage production`"))
-}
-
-/// A warning about the jobs that were not compared, and so are no evidence for the promotion.
-fn not_compared_warning(compared: &Diff) -> Option<String> {
-    let counts = &compared.summary.counts;
+/// What a comparison that allows a promotion does not show.
+fn caveats(Summary { counts, verdict, .. }: &Summary) -> impl Iterator<Item = String> {
     let parts = [
         (counts.both_failed, "failed in both versions"),
         (counts.only_new, "have no original result"),
@@ -229,61 +333,12 @@ fn not_compared_warning(compared: &Diff) -> Option<String> {
     ];
     let parts: Vec<_> =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
-    (!parts.is_empty()).then(|| format!("not all {} jobs were compared: {}", counts.selected(), parts.join(", ")))
-}
-
-/// What the condition has accepted, and what noise could hide.
-fn verdict_warnings(verdict: &Verdict) -> impl Iterator<Item = String> {
+    let not_compared =
+        (!parts.is_empty()).then(|| format!("not all {} jobs were compared: {}", counts.selected(), parts.join(", ")));
     let accepted = (verdict.decision != Decision::Pass).then(|| format!("accepted despite {verdict}"));
     let ignored = verdict.paths.iter().filter(|one| one.status == PathStatus::Ignored);
     let ignored: Vec<_> = ignored.map(|one| &one.path).take(10).collect();
     let ignored = (!ignored.is_empty()).then(|| format!("ignored as timestamps or UUIDs: {ignored:?}"));
-    [accepted, ignored, verdict.could_have_missed.clone().filter(|_| !verdict.paths.is_empty())].into_iter().flatten()
-}
-
-/// The replay `name`. A pipeline replay with one new version is returned as a replay of that version's queue.
-async fn promoted_replay(control: &mut Control, name: &str) -> Result<Replay, Error> {
-    let mut replay = Replay::describe(control, name).await?;
-    if let Some(plan) = replay.plan().filter(|plan| plan.selection.is_some())
-        && let [topic] = plan.changed_queues()[..]
-        && let Some((operator, version)) = plan.runs_on(topic)
-    {
-        let spec = &mut replay.spec;
-        spec.pipeline.clear();
-        [spec.source, spec.operator_type, spec.version] = [topic, operator, version].map(str::to_owned);
-        let is_worker = |it: &wire::OperatorRegistration| it.is_named(operator) && it.version == version;
-        let known = list_operators(control).await?;
-        if !known.is_empty() {
-            replay.operators = known;
-        }
-        replay.operators.retain(|it| it.live && it.registration.as_ref().is_some_and(is_worker));
-    }
-    Ok(replay)
-}
-
-fn promotion_for(replay: &Replay) -> wire::Promotion {
-    let mut live = replay.operators.iter().filter_map(|operator| operator.registration.as_ref());
-    wire::Promotion {
-        // As in the Spine, a type takes precedence over an ID.
-        matches_id: replay.spec.matches_id && !live.any(|known| known.operator_type == replay.spec.operator_type),
-        topic: replay.spec.source.clone(),
-        operator_type: replay.spec.operator_type.clone(),
-        version: replay.spec.version.clone(),
-        replay: replay.id(),
-        ..Default::default()
-    }
-}
-
-/// The promotion for the operator and topic of the replay `name`, even if that replay has been deleted.
-pub(super) async fn find_promotion(control: &mut Control, name: &str) -> Result<wire::Promotion, Error> {
-    let missing = match promoted_replay(control, name).await {
-        Ok(replay) => return Ok(promotion_for(&replay)),
-        Err(missing) if missing.code() == "TARGET_NOT_FOUND" => missing,
-        Err(error) => return Err(error),
-    };
-    let wire::ListPromotionsResponse { mut promotions, canaries, .. } = list_promotions(control, "").await?;
-    promotions.extend(canaries.into_iter().filter_map(|canary| canary.promotion));
-    let is_from_replay =
-        |promotion: &wire::Promotion| promotion.replay.rsplit_once('@').is_some_and(|(by, _)| by == name);
-    promotions.into_iter().rfind(is_from_replay).ok_or(missing)
+    let noise = verdict.could_have_missed.clone().filter(|_| !verdict.paths.is_empty());
+    [not_compared, accepted, ignored, noise].into_iter().flatten()
 }

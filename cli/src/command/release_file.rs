@@ -7,8 +7,7 @@ use std::time::Duration;
 use arqon_admin::read_text;
 use arqon_compare::Rules;
 use arqon_proto::wire::CanaryScore;
-use arqon_replay::app::Check;
-use arqon_replay::{CanaryOptions, DiffOptions, parse_filter};
+use arqon_replay::{CanaryOptions, Check, DiffOptions, parse_filter};
 use serde::Deserialize;
 
 use super::replay::{ScoreArgs, parse_percent};

@@ -19,6 +19,7 @@ use self::diff::DiffArgs;
 pub(crate) use self::diff::{EXIT_CODE_DIFFERENCES, exit_for};
 use self::list::ListArgs;
 use self::promote::PromoteArgs;
+pub(crate) use self::promote::VerdictArgs;
 use self::run::RunArgs;
 pub(crate) use self::score::ScoreArgs;
 use self::start::StartArgs;

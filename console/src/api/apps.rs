@@ -2,7 +2,7 @@
 
 use arqon_proto::{Need, Verb, quantity::parse_span};
 use arqon_replay::PromoteOptions;
-use arqon_replay::app::{self, Change, Check, ReleaseOptions};
+use arqon_replay::app::{self, Change};
 use serde_json::{Value, json};
 
 use super::replays;
@@ -27,17 +27,16 @@ async fn authorized(call: &Call) -> Result<(&str, &str), Error> {
 }
 
 pub(super) async fn promote(call: Call) -> Result<Value, Error> {
-    let PromoteOptions { diff, condition, min_jobs, canary, .. } = replays::options(&call)?;
-    let options = ReleaseOptions {
-        canary,
-        check: Check { diff, condition, min_jobs },
+    let options = PromoteOptions {
+        hotfix: call.get("hotfix").map(str::to_owned),
+        retire: Vec::new(),
         queues: call.all("queue").map(str::to_owned).collect(),
         without_replay: call.all("without_replay").map(str::to_owned).collect(),
         remove: call.all("remove").map(str::to_owned).collect(),
         replaces: call.get("replaces").map(str::to_owned),
         drain: call.parse("drain", parse_span)?,
         drain_grace: call.parse("drain_grace", parse_span)?,
-        ..Default::default()
+        ..replays::options(&call)?
     };
     let (name, version) = authorized(&call).await?;
     let _permit = call.nodes.comparisons.acquire().await;

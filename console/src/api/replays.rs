@@ -4,7 +4,7 @@ use arqon_admin::parse_point;
 use arqon_proto::wire::{self, ReplayChange};
 use arqon_proto::{Need, Verb, lifecycle::MILLION, quantity::parse_span};
 use arqon_replay::pipeline::{FinalResult, Finals};
-use arqon_replay::{CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scoring};
+use arqon_replay::{CanaryOptions, Check, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scoring};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
@@ -197,9 +197,14 @@ pub(super) fn options(call: &Call) -> Result<PromoteOptions, Error> {
         score: scoring(call)?,
     };
     diff.parse_rules().map_err(|error| Error::with_code("VALIDATION_ERROR", error.to_string()))?;
-    let retire = call.all("retire").map(str::to_owned).collect();
-    let min_jobs = call.number("min_jobs", 0..=u64::MAX)?;
-    Ok(PromoteOptions { diff, retire, condition: text("condition"), min_jobs, canary: canary_options(call)? })
+    Ok(PromoteOptions {
+        check: Check { diff, condition: text("condition"), min_jobs: call.number("min_jobs", 0..=u64::MAX)? },
+        accept: call.all("accept").map(str::to_owned).collect(),
+        overrides: text("override"),
+        retire: call.all("retire").map(str::to_owned).collect(),
+        canary: canary_options(call)?,
+        ..PromoteOptions::default()
+    })
 }
 
 pub(super) async fn compare(call: Call) -> Result<Value, Error> {
@@ -207,7 +212,8 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
     let name = call.required("name")?;
     let mut control = call.control.clone();
     let _permit = call.nodes.comparisons.acquire().await;
-    let diff = arqon_replay::diff(call.client(), &mut control, name, options.diff.clone(), &call.progress()).await?;
+    let diff =
+        arqon_replay::diff(call.client(), &mut control, name, options.check.diff.clone(), &call.progress()).await?;
     diff.summary.rule_warnings.iter().for_each(|warning| call.warnings.add(warning));
     let blocked = arqon_replay::preview_promotion(call.client(), &mut control, &diff, &options).await?;
     Ok(json!({
@@ -285,9 +291,8 @@ pub(super) async fn undo(call: Call) -> Result<Value, Error> {
     let name = call.required("name")?;
     let mut control = call.control.clone();
     let undone = arqon_replay::undo_promotion(&mut control, name).await?;
-    let outcome = arqon_replay::undo_outcome(&mut control, name, &undone).await;
-    if !outcome.served_by.iter().flatten().any(|version| undone.retires.contains(version)) {
-        call.warnings.add(&outcome.message);
+    if !undone.served_by.iter().flatten().any(|version| undone.promotion.retires.contains(version)) {
+        call.warnings.add(&undone.message);
     }
-    Ok(to_json(&undone))
+    Ok(to_json(&undone.promotion))
 }

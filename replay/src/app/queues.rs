@@ -7,7 +7,9 @@ use arqon_admin::{Control, Error, ProgressFn};
 use arqon_proto::wire::{AppPhase, AppStatus};
 use tokio::time::{Instant, sleep};
 
-use super::status::{describe, record, served_queues, version_in};
+use super::status::{describe, record, require_known, served_queues, version_in};
+use crate::candidate::Candidate;
+use crate::{Obstacle, PromoteError, PromoteOptions};
 
 /// How long a registration may take to reach the node that responds.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,26 +46,6 @@ impl ExpectedQueues<'_> {
         }
     }
 
-    /// # Errors
-    /// An expected queue has no worker. Or a queue is unexpected, and there is no live version to compare with.
-    pub(super) fn check(&self, app: &AppStatus) -> Result<(), Error> {
-        let missing = self.missing(app).join(", ");
-        if !missing.is_empty() {
-            return Err(Error::failed(format!(
-                "it has no worker on {missing}; start the missing workers, or pass --remove QUEUE to release it without \
-                 that task"
-            )));
-        }
-        let unexpected = Vec::from_iter(&self.served(app) - &self.expected(app)).join(", ");
-        if unexpected.is_empty() || version_in(app, AppPhase::Live).is_some() {
-            return Ok(());
-        }
-        Err(Error::failed(format!(
-            "its workers on {unexpected} do not declare the app's other queues, so it is unknown whether all have \
-             started; for the first release, pass --queue QUEUE for each queue that is not a Python task"
-        )))
-    }
-
     fn expected(&self, app: &AppStatus) -> BTreeSet<String> {
         let own = app.versions.iter().filter(|it| record(it).version == self.version);
         own.flat_map(|it| &it.declared).chain(self.named).cloned().collect()
@@ -75,5 +57,39 @@ impl ExpectedQueues<'_> {
 
     pub(super) fn missing(&self, app: &AppStatus) -> Vec<String> {
         (&self.expected(app) - &self.served(app)).into_iter().filter(|topic| !self.removed.contains(topic)).collect()
+    }
+}
+
+impl PromoteOptions {
+    pub(super) fn expected<'a>(&'a self, version: &'a str) -> ExpectedQueues<'a> {
+        ExpectedQueues { version, named: &self.queues, removed: &self.remove }
+    }
+}
+
+impl Candidate {
+    /// Checks that each expected queue of an app has a worker, and that the options name no other queue.
+    pub(crate) fn check_queues(&self, options: &PromoteOptions) -> Result<(), PromoteError> {
+        if !self.is_app() {
+            return Ok(());
+        }
+        let queues = served_queues(&self.app, &self.version)?;
+        let expected = options.expected(&self.version);
+        let missing = expected.missing(&self.app);
+        if !missing.is_empty() {
+            let message = format!("it has no worker on {}; start the missing workers", missing.join(", "));
+            return Err(PromoteError::new(message, Obstacle::MissingWorkers(missing)));
+        }
+        let undeclared = Vec::from_iter(&expected.served(&self.app) - &expected.expected(&self.app));
+        if !undeclared.is_empty() && version_in(&self.app, AppPhase::Live).is_none() {
+            let message = format!(
+                "its workers on {} do not declare the app's other queues, so it is unknown whether all have started; \
+                 a first release must name each queue that is not a Python task",
+                undeclared.join(", ")
+            );
+            return Err(PromoteError::new(message, Obstacle::UndeclaredQueues(undeclared)));
+        }
+        let is_source = |topic: &String| self.compared.iter().any(|diff| diff.replay.spec.source == *topic);
+        let named = options.queue_checks.keys().filter(|topic| !is_source(topic)).chain(&options.without_replay);
+        Ok(require_known(&queues, &Vec::from_iter(named.cloned()))?)
     }
 }

@@ -11,14 +11,13 @@ use arqon_compare::Decision;
 use arqon_proto::wire::{AppPhase, AppStatus, AppVersion, AppVersionStatus};
 use tokio::time::{Instant, sleep};
 
-use super::evidence::{Candidate, Compared, has_earlier_results};
-use super::promotion::promote_candidate;
+use super::Change;
 use super::replays::delete_superseded;
 use super::sample::{self, Sample, Sampler};
 use super::status::{describe, has_workers, record, require_known, served_queues, version_in};
-use super::{Change, ReleaseOptions};
+use crate::candidate::Candidate;
 use crate::pipeline::Plan;
-use crate::{CanaryOptions, safety};
+use crate::{Blocked, CanaryOptions, Diff, PromoteError, PromoteOptions, gate, safety};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the workers of a version may take to opt in to replays, after they have registered.
@@ -28,7 +27,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub struct ReleaseSettings {
     /// The checks and the canary.
-    pub promotion: ReleaseOptions,
+    pub promotion: PromoteOptions,
     /// The most jobs that are replayed of each pipeline.
     pub sample: u64,
     pub baseline: bool,
@@ -63,6 +62,12 @@ pub struct Stop {
 impl From<Error> for Stop {
     fn from(error: Error) -> Self {
         Self { error, next: None, has_failed: false }
+    }
+}
+
+impl From<PromoteError> for Stop {
+    fn from(refused: PromoteError) -> Self {
+        refused.error.into()
     }
 }
 
@@ -114,7 +119,8 @@ impl<'a> Release<'a> {
         if record_of(&status, version).is_none() {
             served_queues(&status, version).map_err(unknown)?;
         }
-        let candidate = Candidate::new(&connect.client().await?, &mut control, &status, version).await?;
+        let mut candidate = Candidate::of_app(&connect.client().await?, &mut control, &status, version).await?;
+        candidate.is_release = true;
         let is_upgrade = version_in(&status, AppPhase::Live).is_some();
         Ok(Self {
             connect,
@@ -137,8 +143,9 @@ impl<'a> Release<'a> {
     }
 
     /// The comparisons so far.
-    pub fn reports(&mut self) -> impl Iterator<Item = &mut Compared> {
-        self.candidate.compared.values_mut()
+    pub fn reports(&mut self) -> impl Iterator<Item = (Option<Blocked>, &mut Diff)> {
+        let options = &self.settings.promotion;
+        self.candidate.compared.iter_mut().map(|diff| (gate::check(diff, options).ok().flatten(), diff))
     }
 
     fn notify(&self, text: String) {
@@ -169,7 +176,8 @@ impl<'a> Release<'a> {
 
     /// Runs the checks that need no replay, and plans a replay from each queue at which pipelines start.
     async fn prepare(&mut self) -> Result<(Sampler<'a>, Vec<String>, Vec<Plan>), Stop> {
-        let Candidate { app, version, client, .. } = &self.candidate;
+        self.candidate.find_results().await?;
+        let Candidate { app, version, .. } = &self.candidate;
         self.check_phase(app, self.settings.retry)?;
         if let Some(other) = version_in(app, AppPhase::Canary).filter(|it| it.version != *version) {
             let other = format!("{}@{}", app.name, other.version);
@@ -185,17 +193,11 @@ impl<'a> Release<'a> {
         }
         require_known(&queues, &self.settings.recorded)?;
         require_known(&queues, &Vec::from_iter(self.settings.promotion.queue_checks.keys().cloned()))?;
-        let mut sources = Vec::new();
-        for queue in &queues {
-            if has_earlier_results(client, app, version, &queue.topic).await? {
-                sources.push(queue.topic.clone());
-            }
-        }
+        let sources = self.candidate.queues.iter().filter(|it| it.has_results).map(|it| it.topic.clone());
+        let sources = Vec::from_iter(sources);
         self.is_upgrade |= !sources.is_empty();
         self.check_declarations()?;
-        let without_replay = queues.into_iter().map(|queue| queue.topic).collect();
-        let options = ReleaseOptions { without_replay, dry_run: true, ..self.first_step() };
-        promote_candidate(&mut self.connect.control().await?, &mut self.candidate, &options, &|_| {}).await?;
+        self.candidate.check_workers(&mut self.connect.control().await?, &self.first_step()).await?;
         let sampler = Sampler::new(self.connect, &self.candidate, &self.settings).await?;
         let mut plans = Vec::new();
         for source in &sources {
@@ -261,8 +263,8 @@ impl<'a> Release<'a> {
     }
 
     /// The canary if there is one to run, and otherwise the promotion. Without the checks, which need replays.
-    fn first_step(&self) -> ReleaseOptions {
-        let ReleaseOptions { canary, queues, remove, replaces, drain, .. } = self.settings.promotion.clone();
+    fn first_step(&self) -> PromoteOptions {
+        let PromoteOptions { canary, queues, remove, replaces, drain, .. } = self.settings.promotion.clone();
         let running = self.candidate.app.canaries.iter().find(|it| it.is_running());
         let running = running.filter(|_| self.phase() == AppPhase::Canary);
         let canary = match running {
@@ -270,7 +272,7 @@ impl<'a> Release<'a> {
             None => canary.filter(|_| self.is_upgrade).map(|it| CanaryOptions { retry: self.settings.retry, ..it }),
         };
         let drain = drain.filter(|_| canary.is_none());
-        ReleaseOptions { canary, queues, remove, replaces, drain, ..ReleaseOptions::default() }
+        PromoteOptions { canary, queues, remove, replaces, drain, ..PromoteOptions::default() }
     }
 
     /// What the release would do, a line for each step. It changes nothing.
@@ -314,12 +316,13 @@ impl<'a> Release<'a> {
         for plan in &plans {
             Box::pin(self.replay(plan)).await?;
         }
+        self.candidate.decide(&mut control, &self.settings.promotion, self.progress).await?;
         self.require_passes()?;
         for (topic, queue) in &sampler.queues {
-            if self.candidate.pipeline_evidence(topic, &self.settings.promotion).is_ok() {
+            if self.candidate.compared.iter().any(|diff| diff.has_run(topic)) {
                 continue;
             }
-            let mut findings = self.candidate.compared.values().filter_map(|it| it.diff.pipeline.as_deref());
+            let mut findings = self.candidate.compared.iter().filter_map(|it| it.pipeline.as_deref());
             let is_skipped = findings.any(|it| it.skipped_queues().any(|skipped| skipped == topic));
             // The sampled pipelines have not reached it, so it gets jobs of its own.
             let sample = match queue.not_run.is_none() && !is_skipped && sources.contains(topic) {
@@ -350,13 +353,17 @@ impl<'a> Release<'a> {
     async fn replay(&mut self, plan: &Plan) -> Result<(), Error> {
         let options = &self.settings.promotion;
         let min_jobs = options.check_of(&plan.shape.source).min_jobs.unwrap_or(1);
-        let done = sample::run(self.connect, plan, min_jobs, self.progress).await?;
+        let (done, _) = sample::run(self.connect, plan, min_jobs, self.progress).await?;
         // The warnings are in the report.
-        self.candidate.add_pipeline(&mut self.connect.control().await?, done, options, &|_| {}).await
+        self.candidate.compare(&mut self.connect.control().await?, &done, options, &|_| {}).await
     }
 
     fn require_passes(&self) -> Result<(), Stop> {
-        let blocked = self.candidate.compared.values().filter_map(|it| Some((&it.diff, it.blocker.as_ref()?)));
+        let blocked = self
+            .candidate
+            .compared
+            .iter()
+            .filter_map(|it| Some((it, gate::check(it, &self.settings.promotion).ok()??)));
         let Some((diff, blocker)) = blocked.max_by_key(|(diff, _)| diff.summary.verdict.decision) else {
             return Ok(());
         };
@@ -400,10 +407,10 @@ impl<'a> Release<'a> {
             return Box::pin(self.complete_canary()).await;
         }
         let share = step.canary.as_ref().map(|canary| canary.share * 100.0);
-        let ReleaseOptions { check, queue_checks, .. } = self.settings.promotion.clone();
-        let options = ReleaseOptions { check, queue_checks, without_replay: self.unevaluated.clone(), ..step };
+        let PromoteOptions { check, queue_checks, .. } = self.settings.promotion.clone();
+        let options = PromoteOptions { check, queue_checks, without_replay: self.unevaluated.clone(), ..step };
         let mut control = self.connect.control().await?;
-        let change = promote_candidate(&mut control, &mut self.candidate, &options, &|_| {}).await?;
+        let change = self.candidate.promote(&mut control, &options, &|_| {}).await?;
         let Some(share) = share else { return Ok(change) };
         self.notify(format!("{} is a canary, and gets {share}% of the new pipelines", self.name));
         Box::pin(self.complete_canary()).await

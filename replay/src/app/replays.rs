@@ -3,8 +3,9 @@
 use arqon_admin::{Connector, Control, Error, Point, Progress, ProgressFn};
 use arqon_proto::wire::{AppPhase, AppQueueStatus, AppStatus, ReplayChange};
 
-use super::evidence::{Candidate, has_earlier_results};
+use super::queues::ExpectedQueues;
 use super::status::{describe, record, require_known, served_queues, version_in};
+use crate::candidate::Candidate;
 use crate::pipeline::{self, PipelineOptions, PlanOptions, Selection};
 use crate::{Rate, Replay, StartOptions, safety, start, until_done};
 
@@ -42,27 +43,26 @@ pub async fn replay(
     let client = connect.client().await?;
     let mut control = connect.control().await?;
     let app = describe(&mut control, app, false, progress).await?;
-    let mut queues = served_queues(&app, version)?;
+    let queues = served_queues(&app, version)?;
+    delete_superseded(&mut control, &app, progress).await?;
     if !options.pipelines.is_empty() {
-        delete_superseded(&mut control, &app, progress).await?;
         return Box::pin(replay_pipelines(connect, &app, version, &queues, &options, progress)).await;
     }
-    check_skipped(&app, version, &queues, &options.skip)?;
-    queues.retain(|queue| !options.skip.contains(&queue.topic));
-    delete_superseded(&mut control, &app, progress).await?;
+    // The tasks of a worker that has just started register one by one.
+    let unserved = ExpectedQueues { version, named: &[], removed: &[] }.missing(&app);
+    if let Some(topic) = unserved.iter().find(|topic| !options.skip.contains(topic)) {
+        let remedy = format!("start one, or pass --skip {topic}");
+        return Err(Error::failed(format!("{}@{version} has no worker on {topic} yet; {remedy}", app.name)));
+    }
+    require_known(&queues, &Vec::from_iter(options.skip.iter().filter(|it| !unserved.contains(it)).cloned()))?;
     let live = version_in(&app, AppPhase::Live).map(|live| live.version.clone());
-    let candidate = Candidate::new(&client, &mut control, &app, version).await?;
-    let mut replayed = Vec::new();
-    for queue in queues {
-        if candidate.is_unsafe(&queue.topic) {
-            progress(Progress::Notice(format!("{} is not replay_safe, and is not replayed", queue.topic)));
-            continue;
-        }
-        if !has_earlier_results(&client, &app, version, &queue.topic).await? {
-            progress(Progress::Notice(format!("{} has no earlier results, and is not replayed", queue.topic)));
-            continue;
-        }
-        replayed.push(queue);
+    let mut candidate = Candidate::of_app(&client, &mut control, &app, version).await?;
+    candidate.queues.retain(|queue| !options.skip.contains(&queue.topic));
+    candidate.find_results().await?;
+    let (replayed, others): (Vec<_>, _) = candidate.queues.into_iter().partition(|it| it.has_results && !it.is_unsafe);
+    for queue in others {
+        let reason = if queue.is_unsafe { "is not replay_safe" } else { "has no earlier results" };
+        progress(Progress::Notice(format!("{} {reason}, and is not replayed", queue.topic)));
     }
     let versions = [Some(version), live.as_deref().filter(|_| options.baseline)];
     let versions = versions.into_iter().flatten();
@@ -123,21 +123,6 @@ async fn replay_pipelines(
         replays.push(pipeline::start(connect, plan, "", 0, progress).await?);
     }
     until_done(connect, &replays, progress).await
-}
-
-/// Checks that `skip` names only queues of the version, and all of those that are not `served`. The tasks of a worker that
-/// has just started register one by one.
-fn check_skipped(app: &AppStatus, version: &str, served: &[AppQueueStatus], skip: &[String]) -> Result<(), Error> {
-    let declared = app.versions.iter().filter(|it| record(it).version == version).flat_map(|it| &it.declared);
-    let unserved: Vec<&String> = declared.filter(|topic| served.iter().all(|queue| queue.topic != **topic)).collect();
-    if let Some(topic) = unserved.iter().copied().find(|topic| !skip.contains(topic)) {
-        let name = &app.name;
-        return Err(Error::failed(format!(
-            "{name}@{version} has no worker on {topic} yet; start one, or pass --skip {topic}"
-        )));
-    }
-    let others: Vec<String> = skip.iter().filter(|topic| !unserved.contains(topic)).cloned().collect();
-    require_known(served, &others)
 }
 
 /// Deletes the replays on which versions were promoted that a later one has replaced. Their manifests remain. With a

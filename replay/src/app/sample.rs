@@ -8,10 +8,10 @@ use arqon_proto::wire::{AppPhase, ReplayChange, ReplayPhase};
 use tokio::time::sleep;
 
 use super::ReleaseSettings;
-use super::evidence::Candidate;
 use super::release::POLL_INTERVAL;
 use super::status::{has_workers, record, served_queues, version_in};
 use crate::calls::sha256;
+use crate::candidate::Candidate;
 use crate::pipeline::{self, NOT_REPLAY_SAFE, Plan, PlanOptions, Queue, Selection, Shape};
 use crate::{Replay, safety, until_done};
 

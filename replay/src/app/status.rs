@@ -52,7 +52,7 @@ pub(super) async fn describe(
     })
 }
 
-pub(super) fn record(version: &AppVersionStatus) -> &AppVersion {
+pub(crate) fn record(version: &AppVersionStatus) -> &AppVersion {
     static NONE: LazyLock<AppVersion> = LazyLock::new(AppVersion::default);
     version.record.as_ref().unwrap_or(&NONE)
 }
@@ -62,11 +62,15 @@ pub fn version_in(app: &AppStatus, phase: AppPhase) -> Option<&AppVersion> {
     app.versions.iter().map(record).find(|it| it.phase() == phase)
 }
 
+pub(crate) fn is_live_on(app: &AppStatus, topic: &str) -> bool {
+    version_in(app, AppPhase::Live).is_some_and(|live| live.queues.iter().any(|it| it.topic == topic))
+}
+
 /// The version's queues that have a worker.
 ///
 /// # Errors
 /// There is none.
-pub(super) fn served_queues(app: &AppStatus, version: &str) -> Result<Vec<AppQueueStatus>, Error> {
+pub(crate) fn served_queues(app: &AppStatus, version: &str) -> Result<Vec<AppQueueStatus>, Error> {
     let running = || app.versions.iter().filter(|it| has_workers(it));
     if let Some(found) = running().find(|it| record(it).version == version) {
         return Ok(found.queues.iter().filter(|queue| queue.worker_count > 0).cloned().collect());

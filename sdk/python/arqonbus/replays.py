@@ -262,13 +262,18 @@ class Replays:
         retire: str | Sequence[str] = (),
         condition: str | None = None,
         min_jobs: int | None = None,
+        accept: str | Sequence[str] = (),
+        override: str | None = None,
         canary: float | Canary | None = None,
         **options: Unpack[CompareOptions],
     ) -> dict[str, Any]:
         """Sends live jobs to the replayed version instead of the versions in `retire`, and returns the promotion.
 
-        Raises `BusError` unless the verdict is a pass, or a CEL `condition` such as `data.changed_rate < 0.01` is true
-        and sets a limit for what failed. At least `min_jobs` jobs must have succeeded in both versions.
+        Raises `BusError` if the comparison has a finding that `accept` does not name, and that no CEL `condition` such
+        as `data.changed_rate < 0.01` limits. At least `min_jobs` jobs must have succeeded in both versions.
+
+        A version that fails stays refused until it passes on at least as many jobs, or until an administrator names it
+        in `override`, as in `"embed@2"`.
 
         With `canary`, the version gets only that fraction of the jobs, and `retire` is optional. Call this again to
         change the fraction, or with `canary=1` to complete the promotion; neither compares again.
@@ -277,7 +282,8 @@ class Replays:
         if not versions and canary is None:
             raise Invalid("retire needs at least one version", "INVALID", field="retire")
         with _comparison(options) as compare:
-            gate: dict[str, Any] = {"condition": condition, "min_jobs": min_jobs}
+            gate: dict[str, Any] = {"condition": condition, "min_jobs": min_jobs, "overrides": override}
+            gate["accept"] = [accept] if isinstance(accept, str) else list(accept)
             if canary is not None:
                 gate["canary"] = (canary if isinstance(canary, Canary) else Canary(canary))._arguments()
             return dict(self._admin.run("promote", name=name, **compare, retire=versions, **gate))

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use arqon_proto::check_topic;
-use arqon_replay::DiffOptions;
-use arqon_replay::app::Check;
+use arqon_replay::{Check, DiffOptions};
 
 use crate::Failure;
 use crate::command::replay::ScoreArgs;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use arqon_replay::app::{self, Change, ReleaseOptions};
+use arqon_replay::PromoteOptions;
+use arqon_replay::app::{self, Change};
 
 use super::checks::CheckArgs;
 use super::{parse_name, parse_optional_version, parse_version};
-use crate::command::replay::CanaryArgs;
+use crate::command::replay::{CanaryArgs, VerdictArgs};
 use crate::connect::ConnectControl;
 use crate::progress::warn;
 use crate::time::parse_duration;
@@ -20,6 +21,11 @@ pub struct PromoteArgs {
     target: (String, String),
     #[command(flatten)]
     checks: CheckArgs,
+    #[command(flatten)]
+    verdict: VerdictArgs,
+    /// Skip the replays and the canary, and move open pipelines to this version. The reason is audited
+    #[arg(long, value_name = "REASON", conflicts_with_all = ["canary", "drain", "undo"])]
+    hotfix: Option<String>,
     /// Require a worker on this queue; repeatable. A first release needs it for each queue that is not a Python task
     #[arg(long = "queue", value_name = "QUEUE")]
     queues: Vec<String>,
@@ -44,7 +50,7 @@ pub struct PromoteArgs {
     #[arg(long)]
     dry_run: bool,
     /// Abort this version's canary or undo its promotion, as `arqon app undo` does
-    #[arg(long, conflicts_with_all = ["conditions", "canary", "drain", "drain_grace", "dry_run", "remove", "replaces"])]
+    #[arg(long, conflicts_with_all = ["conditions", "accept", "overrides", "canary", "drain", "drain_grace", "dry_run", "remove", "replaces"])]
     undo: bool,
     #[command(flatten)]
     connect: ConnectControl,
@@ -88,10 +94,14 @@ pub(super) async fn promote(args: PromoteArgs) -> Result<(), Failure> {
         return undo(UndoArgs { target: (name, Some(version)), connect: args.connect, json: args.json }).await;
     }
     let (check, queue_checks) = args.checks.checks()?;
-    let options = ReleaseOptions {
+    let options = PromoteOptions {
         canary: args.trial.options(),
         check,
         queue_checks,
+        accept: args.verdict.accept,
+        overrides: args.verdict.overrides,
+        hotfix: args.hotfix,
+        retire: Vec::new(),
         queues: args.queues,
         without_replay: args.without_replay,
         remove: args.remove,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use arqon_admin::{Progress, counted};
 use arqon_compare::Decision;
 use arqon_proto::wire::{AppPhase, AppStatus};
-use arqon_replay::app::{self, Compared, Release, ReleaseOptions, ReleaseSettings, Stop};
+use arqon_replay::PromoteOptions;
+use arqon_replay::app::{self, Release, ReleaseSettings, Stop};
 use serde_json::{Value, json};
 
 use super::parse_version;
@@ -67,14 +68,14 @@ impl ReleaseArgs {
 
     fn settings(&self, file: &ReleaseFile) -> Result<ReleaseSettings, Failure> {
         let (check, queue_checks) = file.checks()?;
-        let promotion = ReleaseOptions {
+        let promotion = PromoteOptions {
             canary: file.canary()?,
             check,
             queue_checks,
             queues: self.queues.clone(),
             remove: self.remove.clone(),
             replaces: self.replaces.clone(),
-            ..ReleaseOptions::default()
+            ..PromoteOptions::default()
         };
         Ok(ReleaseSettings {
             promotion,
@@ -175,7 +176,7 @@ fn report(
     document["unevaluated"] = json!(release.unevaluated());
     let unevaluated = release.unevaluated().join(", ");
     let mut diffs = Vec::new();
-    for Compared { diff, blocker, .. } in release.reports() {
+    for (blocker, diff) in release.reports() {
         diff.about.warnings.iter().for_each(|warning| warn(Progress::Warning(warning.clone())));
         let has_passed = diff.summary.verdict.decision == Decision::Pass;
         if has_passed == blocker.is_some() {

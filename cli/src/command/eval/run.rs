@@ -9,7 +9,7 @@ use arqon_compare::ReasonKind;
 use arqon_proto::wire::OperatorRegistration;
 use arqon_replay::eval::Set;
 use arqon_replay::pipeline::{Action, Plan, PlanOptions};
-use arqon_replay::{Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
+use arqon_replay::{Check, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
 use tokio::time::{Instant, sleep};
 
 use super::bus::{Bus, BusArgs};
@@ -91,7 +91,8 @@ pub(super) async fn run(mut args: RunArgs) -> Result<(), Failure> {
     let is_unscored = options.score.is_none() && !set.is_imported();
     let mut diff = until_stopped(supervise(&args, &set, options)).await?;
     if let Some(condition) = args.condition.as_ref().or(file.condition.as_ref()) {
-        let options = PromoteOptions { condition: Some(condition.clone()), ..PromoteOptions::default() };
+        let check = Check { condition: Some(condition.clone()), ..Check::default() };
+        let options = PromoteOptions { check, ..PromoteOptions::default() };
         let blocker = promotion_blocker(&diff, &options)?;
         apply_decision(&mut diff, blocker, condition);
     }

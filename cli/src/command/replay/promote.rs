@@ -1,6 +1,8 @@
 //! `arqon replay promote`.
 
-use arqon_replay::{PromoteOptions, Promoted, canary_document, canary_text, promotion_document};
+use arqon_replay::{
+    Check, Obstacle, PromoteError, PromoteOptions, Promoted, canary_document, canary_text, promotion_document,
+};
 
 use super::canary::CanaryArgs;
 use super::compare::CompareArgs;
@@ -16,21 +18,51 @@ pub struct PromoteArgs {
     /// Version to retire, so that it receives no new jobs; repeatable
     #[arg(long = "retire", value_name = "VERSION", required_unless_present_any = ["undo", "canary"])]
     retires: Vec<String>,
-    /// Promote only if the comparison satisfies this expression, e.g. 'data.changed_rate < 0.01' [default: the
-    /// verdict is pass]
+    /// Promote only if the comparison also satisfies this expression, e.g. 'data.changed_rate < 0.01'. It accepts what it
+    /// limits
     #[arg(long = "if", value_name = "EXPRESSION")]
     condition: Option<String>,
     /// Promote only if at least N jobs succeeded in both versions [default: 1; required for a cancelled replay]
     #[arg(long, value_name = "N")]
     min_jobs: Option<u64>,
     #[command(flatten)]
+    verdict: VerdictArgs,
+    #[command(flatten)]
     trial: CanaryArgs,
     /// Undo the canary or the last promotion of this operator on this topic
-    #[arg(long, conflicts_with_all = ["retires", "condition", "canary"])]
+    #[arg(long, conflicts_with_all = ["retires", "condition", "canary", "accept", "overrides"])]
     undo: bool,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
+}
+
+/// The arguments that let a version pass despite its findings.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct VerdictArgs {
+    /// Accept this finding, which a refusal names, for this version only; repeatable
+    #[arg(long, value_name = "NAME")]
+    pub accept: Vec<String>,
+    /// Promote this version although it fails or was refused. It needs admin:operators, and is audited
+    #[arg(long = "override", value_name = "NAME@VERSION")]
+    pub overrides: Option<String>,
+}
+
+impl From<PromoteError> for Failure {
+    fn from(refused: PromoteError) -> Self {
+        let (flag, values) = match refused.obstacle.as_deref() {
+            Some(Obstacle::MissingWorkers(queues)) => ("--remove", Vec::from_iter(queues.iter().map(String::as_str))),
+            Some(Obstacle::UndeclaredQueues(queues)) => ("--queue", Vec::from_iter(queues.iter().map(String::as_str))),
+            _ => ("--accept", refused.to_accept().unwrap_or_default()),
+        };
+        let flags = String::from_iter(values.iter().map(|value| format!(" {flag} {value}")));
+        let failure = Self::from(refused.error);
+        if flags.is_empty() {
+            failure
+        } else {
+            failure.followed_by(format_args!("\nnext: if this is intended, add{flags}"))
+        }
+    }
 }
 
 /// Promotes the replayed version if its comparison passes, or undoes a promotion.
@@ -40,17 +72,16 @@ pub struct PromoteArgs {
 pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     let mut control = args.compare.connect.control().await?;
     if args.undo {
-        let promotion = arqon_replay::undo_promotion(&mut control, &args.compare.name).await?;
-        let outcome = arqon_replay::undo_outcome(&mut control, &args.compare.name, &promotion).await;
-        return if args.json { output::json(&outcome.document(&promotion)) } else { output::line(outcome.message) };
+        let undone = arqon_replay::undo_promotion(&mut control, &args.compare.name).await?;
+        return if args.json { output::json(&undone.document()) } else { output::line(undone.message) };
     }
-    let diff = args.compare.options()?;
     let options = PromoteOptions {
-        diff,
+        check: Check { diff: args.compare.options()?, condition: args.condition, min_jobs: args.min_jobs },
+        accept: args.verdict.accept,
+        overrides: args.verdict.overrides,
         retire: args.retires,
-        condition: args.condition,
-        min_jobs: args.min_jobs,
         canary: args.trial.options(),
+        ..PromoteOptions::default()
     };
     let client = args.compare.connect.client().await?;
     let Promoted { promotion, is_new, canary, rule_warnings } =

@@ -7,12 +7,12 @@ use arqon_proto::wire::{AppStatus, OperatorRegistration};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, Release, Stop};
-use crate::CanaryOptions;
-use crate::app::evidence::Candidate;
+use crate::app::Change;
 use crate::app::promotion::promote;
 use crate::app::status::{describe, record};
-use crate::app::{Change, ReleaseOptions};
+use crate::candidate::Candidate;
 use crate::operator::{capacity_wait, list_operators};
+use crate::{CanaryOptions, PromoteOptions};
 
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -22,14 +22,14 @@ impl Release<'_> {
         let Candidate { client, app, version, .. } = &self.candidate;
         let min_jobs = self.settings.promotion.canary.as_ref().and_then(|canary| canary.min_jobs);
         let canary = Some(CanaryOptions { share: 1.0, min_jobs, ..CanaryOptions::default() });
-        let options = ReleaseOptions { canary, drain: self.settings.promotion.drain, ..self.first_step() };
+        let options = PromoteOptions { canary, drain: self.settings.promotion.drain, ..self.first_step() };
         let started = Instant::now();
         let mut notice_at = started + NOTICE_INTERVAL;
         loop {
             let attempt = async {
                 let mut control = self.connect.control().await?;
                 let promoted = async {
-                    let trial = ReleaseOptions { dry_run: true, ..options.clone() };
+                    let trial = PromoteOptions { dry_run: true, ..options.clone() };
                     promote(client, &mut control, &app.name, version, trial, &|_| {}).await?;
                     self.require_tried(&describe(&mut control, &app.name, true, self.progress).await?, min_jobs)?;
                     promote(client, &mut control, &app.name, version, options.clone(), self.progress).await

@@ -13,7 +13,10 @@ use arqon_admin::circuit::{self, Refire, Source, circuit_document};
 use arqon_admin::{Connector, Error, Progress, ProgressFn, STALE_WARNING, is_stale, parse_point};
 use arqon_proto::wire;
 use arqon_replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
-use arqon_replay::{CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scorer, Scoring, StartOptions};
+use arqon_replay::{
+    CanaryOptions, Check, DiffOptions, PromoteError, PromoteOptions, Replay, ScoreSettings, Scorer, Scoring,
+    StartOptions,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -72,6 +75,8 @@ pub enum Request {
         retire: Vec<String>,
         condition: Option<String>,
         min_jobs: Option<u64>,
+        accept: Vec<String>,
+        overrides: Option<String>,
         canary: Option<Box<Canary>>,
     },
     Undo {
@@ -284,12 +289,14 @@ impl Request {
             Self::Diff { name, compare, rows_file } => {
                 diff(cluster, &name, compare.options(function)?, rows_file, progress).await?
             }
-            Self::Promote { name, compare, retire, condition, min_jobs, canary } => {
+            Self::Promote { name, compare, retire, condition, min_jobs, accept, overrides, canary } => {
                 let canary = canary.as_deref().map(Canary::options);
-                let options = PromoteOptions { diff: compare.options(function)?, retire, condition, min_jobs, canary };
+                let check = Check { diff: compare.options(function)?, condition, min_jobs };
+                let options = PromoteOptions { check, accept, overrides, retire, canary, ..Default::default() };
                 let promoted =
                     arqon_replay::promote(&cluster.client().await?, &mut control.await?, &name, options, progress)
-                        .await?;
+                        .await
+                        .map_err(with_accept_advice)?;
                 let mut document = arqon_replay::promotion_document(&promoted.promotion);
                 document["rule_warnings"] = json!(promoted.rule_warnings);
                 document["canary"] = json!(promoted.canary.as_ref().map(arqon_replay::canary_document));
@@ -303,12 +310,15 @@ impl Request {
                         .map(arqon_replay::canary_document)
                 )
             }
-            Self::Undo { name } => {
-                let mut control = control.await?;
-                let undone = arqon_replay::undo_promotion(&mut control, &name).await?;
-                arqon_replay::undo_outcome(&mut control, &name, &undone).await.document(&undone)
-            }
+            Self::Undo { name } => arqon_replay::undo_promotion(&mut control.await?, &name).await?.document(),
         })
+    }
+}
+
+fn with_accept_advice(refused: PromoteError) -> Error {
+    match refused.to_accept().map(|names| format!("if this is intended, pass accept={names:?}")) {
+        Some(advice) => refused.error.with_advice(&advice),
+        None => refused.error,
     }
 }
 

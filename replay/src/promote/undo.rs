@@ -1,37 +1,51 @@
-//! Which versions serve a queue after a promotion was undone.
+//! Undoes the promotion of an operator, and says which versions serve its queue afterwards.
 
 use std::collections::BTreeSet;
 
-use arqon_admin::Control;
+use arqon_admin::{Control, Error};
 use arqon_proto::wire::{self, Promotion, WorkerLabels};
 use serde_json::{Value, json};
 
-use super::promote::list_promotions;
-use super::promotion_document;
+use super::list_promotions;
+use super::operator::{change_canary, find_promotion, last_canary, submit};
+use super::retire::describe_labels;
+use crate::promotion_document;
 
-/// The state of a queue after [`super::undo_promotion`].
+/// A promotion that was undone.
 #[derive(Clone, Debug)]
-pub struct UndoOutcome {
-    /// The versions whose running workers get its live jobs. `None` if that is unknown.
+pub struct Undone {
+    pub promotion: Promotion,
+    /// The versions whose running workers get its queue's live jobs. `None` if that is unknown.
     pub served_by: Option<Vec<String>>,
     /// The same as a sentence, with the remedy if the old version has no worker.
     pub message: String,
 }
 
-impl UndoOutcome {
+impl Undone {
     /// As JSON, with the fields of the promotion.
-    pub fn document(&self, undone: &Promotion) -> Value {
-        let mut document = promotion_document(undone);
+    pub fn document(&self) -> Value {
+        let mut document = promotion_document(&self.promotion);
         document["served_by"] = json!(self.served_by);
         document
     }
 }
 
-/// Checks the workers after the promotion of the replay `name` was undone. The undo has succeeded, so this cannot fail.
-pub async fn undo_outcome(control: &mut Control, name: &str, undone: &Promotion) -> UndoOutcome {
-    let served_by = serving_versions(control, name, undone).await;
-    let state = queue_state(undone, served_by.as_deref());
-    UndoOutcome { served_by, message: format!("promotion undone: {}; {state}", undone.operator()) }
+/// Undoes the unfinished canary of the replay `name`, or else the last promotion of its operator and topic.
+///
+/// # Errors
+/// There is no such promotion, or the control plane is unreachable or rejects the request.
+pub async fn undo_promotion(control: &mut Control, name: &str) -> Result<Undone, Error> {
+    let target = find_promotion(control, name).await?;
+    let promotion = if last_canary(control, &target).await?.is_some_and(|it| it.is_running() || it.is_aborted()) {
+        let undo = wire::ChangeCanaryRequest { promotion: Some(target), undo: true, ..Default::default() };
+        change_canary(control, undo).await?.promotion.unwrap_or_default()
+    } else {
+        submit(control, target, None, true).await?
+    };
+    let served_by = serving_versions(control, name, &promotion).await;
+    let message =
+        format!("promotion undone: {}; {}", promotion.operator(), queue_state(&promotion, served_by.as_deref()));
+    Ok(Undone { promotion, served_by, message })
 }
 
 fn queue_state(Promotion { topic, retires, .. }: &Promotion, served_by: Option<&[String]>) -> String {
@@ -51,10 +65,11 @@ fn queue_state(Promotion { topic, retires, .. }: &Promotion, served_by: Option<&
     format!("{topic} has no worker of {missing}, so {meanwhile}; start one")
 }
 
+/// `None` if the replay was deleted or a partition has no leader.
 async fn serving_versions(control: &mut Control, name: &str, undone: &Promotion) -> Option<Vec<String>> {
     let wire::ListPromotionsResponse { promotions, canaries, .. } =
         list_promotions(control, &undone.topic).await.ok()?;
-    let workers = workers(control, name, &undone.topic).await?;
+    let workers = describe_labels(control, name, &undone.topic).await.ok()?.labels;
     let serves = |WorkerLabels { operator_type, operator_id, version, live, .. }: &WorkerLabels, at_first: bool| {
         let is_replaced = undone.retired_operators.iter().any(|it| it.operator_id == *operator_id);
         let mut aborted = canaries.iter().filter(|it| it.is_aborted()).map(wire::Canary::promotion);
@@ -66,16 +81,6 @@ async fn serving_versions(control: &mut Control, name: &str, undone: &Promotion)
     let serving = workers.iter().filter(|worker| serves(worker, worker.replays() != wire::WorkReplays::Only));
     let versions: BTreeSet<_> = serving.map(|worker| worker.version.clone()).collect();
     Some(Vec::from_iter(versions))
-}
-
-/// The workers of the replay's queue. `None` if the replay was deleted or a partition has no leader.
-async fn workers(control: &mut Control, name: &str, topic: &str) -> Option<Vec<WorkerLabels>> {
-    let request = control.request(wire::DescribeReplayRequest {
-        name: name.to_owned(),
-        with_labels: true,
-        labels_of: topic.to_owned(),
-    });
-    Some(control.client().describe_replay(request).await.ok()?.into_inner().labels)
 }
 
 #[cfg(test)]

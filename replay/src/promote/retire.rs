@@ -1,33 +1,83 @@
-//! Checks `--retire` against the operators that produced the original results.
+//! The versions that a promotion retires, and whether that leaves jobs without a worker.
 
 use std::collections::BTreeSet;
 
 use arqon_admin::{Control, Error};
-use arqon_proto::wire::{self, OperatorRegistration, OperatorStatus, Promotion, RetiredOperator, WorkerLabels};
+use arqon_proto::wire::{
+    self, OperatorRegistration, OperatorStatus, Promotion, RetiredOperator, WorkerLabels, WorkerPool,
+};
 
-/// Why `promotion` would leave some jobs without a worker, if it would: retained jobs of the topic need labels that only
-/// a retired version has. `earlier` has the topic's promotions, oldest first.
-///
-/// # Errors
-/// The replay does not exist, or a partition of its source has no leader.
-pub(super) async fn unmet_needs(
+use super::last_promotion;
+use crate::candidate::Candidate;
+use crate::safety;
+
+/// Sets what `promotion` retires, unless the caller has: the last promoted version, the `producers` of the original results
+/// that still get jobs, and for an app the operators of the same type that have none.
+pub(super) fn complete(
+    promotion: &mut Promotion,
+    candidate: &Candidate,
+    producers: Option<&BTreeSet<(String, String)>>,
+    earlier: &[Promotion],
+) {
+    let earlier = &Vec::from_iter(earlier.iter().filter(|it| it.topic == promotion.topic).cloned());
+    if promotion.retires.is_empty() {
+        let name = &promotion.operator_type;
+        let active = producers.into_iter().flatten().filter(|(id, it)| Promotion::admit(earlier, name, id, it, true));
+        let last = producers.and(last_promotion(earlier, promotion)).map(|last| &last.version);
+        let unnamed = safety::running(&candidate.operators).filter(|it| it.app.is_empty() && it.operator_type == *name);
+        let unnamed = unnamed.filter(|_| candidate.is_app()).map(|it| &it.version);
+        let old = BTreeSet::from_iter(active.map(|(_, it)| it).filter(|it| !it.is_empty()).chain(last).chain(unnamed));
+        promotion.retires = old.into_iter().filter(|it| **it != promotion.version).cloned().collect();
+    }
+    if let Some(producers) = producers.filter(|_| !candidate.is_app()) {
+        let retirement = Retirement { promotion, producers, known: &candidate.operators, earlier };
+        promotion.retired_operators = retirement.other_operators();
+    }
+}
+
+/// The labels that the jobs of `topic` need, and those of its workers.
+pub(super) async fn describe_labels(control: &mut Control, replay: &str, topic: &str) -> Result<wire::Replay, Error> {
+    let request =
+        wire::DescribeReplayRequest { name: replay.to_owned(), with_labels: true, labels_of: topic.to_owned() };
+    let request = control.request(request);
+    Ok(control.client().describe_replay(request).await?.into_inner())
+}
+
+/// Checks that no retained job needs labels that only a retired version has. `earlier` has the topic's promotions, oldest
+/// first, and `pools` are those of a running canary.
+pub(super) async fn check_labels(
     control: &mut Control,
-    replay_name: &str,
+    replay: &str,
     promotion: &Promotion,
     earlier: &[Promotion],
-) -> Result<Option<String>, Error> {
-    let request = control.request(wire::DescribeReplayRequest {
-        name: replay_name.to_owned(),
-        with_labels: true,
-        labels_of: promotion.topic.clone(),
-    });
-    let wire::Replay { needs, labels, .. } = control.client().describe_replay(request).await?.into_inner();
+    pools: &[WorkerPool],
+) -> Result<(), Error> {
+    let reason = match describe_labels(control, replay, &promotion.topic).await {
+        Err(error) if error.code() == "TARGET_NOT_FOUND" && !pools.is_empty() => missing_labels(pools),
+        described => unmet_needs(&described?, promotion, earlier),
+    };
+    reason.map_or(Ok(()), |reason| Err(Error::failed(reason)))
+}
+
+/// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
+fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
+    let offered = |pool: &WorkerPool| {
+        Vec::from_iter(pool.labels.iter().filter(|it| !it.starts_with(arqon_proto::SCHEMA_LABEL_PREFIX)).cloned())
+    };
+    let is_covered =
+        |old: &Vec<String>| pools.iter().any(|new| new.canary && old.iter().all(|it| new.labels.contains(it)));
+    let labels = pools.iter().map(offered).find(|labels| !is_covered(labels))?.join(",");
+    Some(format!("only the old version has workers with the labels {labels}; start one, or promote a new replay"))
+}
+
+fn unmet_needs(described: &wire::Replay, promotion: &Promotion, earlier: &[Promotion]) -> Option<String> {
+    let wire::Replay { needs, labels, .. } = described;
     let later = [earlier, std::slice::from_ref(promotion)].concat();
     let serves = |worker: &WorkerLabels, promotions: &[Promotion]| {
         let at_first = worker.replays() != wire::WorkReplays::Only;
         Promotion::admit(promotions, &worker.operator_type, &worker.operator_id, &worker.version, at_first)
     };
-    Ok(needs.iter().find_map(|needs| {
+    needs.iter().find_map(|needs| {
         let able = || labels.iter().filter(|worker| worker.meet(needs));
         let retired = able().find(|worker| serves(worker, earlier) && !serves(worker, &later))?;
         (!able().any(|worker| worker.live && serves(worker, &later))).then(|| {
@@ -37,7 +87,7 @@ pub(super) async fn unmet_needs(
                 promotion.topic, retired.operator_type, retired.version, promotion.version
             )
         })
-    }))
+    })
 }
 
 /// What is known about the old versions before `promotion` is submitted.
@@ -65,7 +115,7 @@ impl Retirement<'_> {
     }
 
     /// Producers with a retired version that the promotion's name does not match, as when each version has its own ID.
-    pub(super) fn other_operators(&self) -> Vec<RetiredOperator> {
+    fn other_operators(&self) -> Vec<RetiredOperator> {
         let retired =
             self.producers.iter().filter(|(id, version)| !id.is_empty() && self.promotion.retires.contains(version));
         let others = retired.filter(|(id, version)| !self.promotion.names(&self.type_of(id, version), id));
@@ -80,7 +130,7 @@ impl Retirement<'_> {
     pub(super) fn check(&self) -> Result<Option<String>, String> {
         let Promotion { retires, version: new, topic, .. } = self.promotion;
         if retires.contains(new) {
-            return Err(format!("--retire {new} names the version being promoted"));
+            return Err(format!("version {new} cannot be both promoted and retired"));
         }
         if self.producers.iter().all(|(_, version)| version.is_empty()) {
             return Ok(Some(
@@ -106,10 +156,10 @@ impl Retirement<'_> {
         let still_active = self.producers.iter().rfind(keeps_running).map(|(_, version)| version);
         match (retires.iter().find(|version| !exists(version)), still_active) {
             (Some(unknown), Some(still_active)) => Err(format!(
-                "--retire {unknown:?} is not a known version, and version {still_active:?}, which produced original \
+                "{unknown:?} is not a known version to retire, and version {still_active:?}, which produced original \
                  results, would keep receiving jobs from {topic}"
             )),
-            (Some(unknown), None) => Ok(Some(format!("--retire {unknown:?} is not a known version"))),
+            (Some(unknown), None) => Ok(Some(format!("{unknown:?} is not a known version to retire"))),
             (None, Some(still_active)) => {
                 Ok(Some(format!("version {still_active:?} is not retired and can still receive jobs from {topic}")))
             }
@@ -128,7 +178,8 @@ impl Retirement<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::operator::tests::status, *};
+    use super::*;
+    use crate::operator::tests::status;
 
     fn promotion(name: &str, version: &str, retires: &[&str]) -> Promotion {
         let retires = retires.iter().map(|version| (*version).to_owned()).collect();
