@@ -42,12 +42,11 @@ def start_worker(command: str, environment: dict[str, str], stack: ExitStack) ->
 
 def follow_guide(environment: dict[str, str]) -> None:
     script = "".join(re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL))
+    assert f"```toml\n{Path('arqon-release.toml').read_text()}```" in GUIDE.read_text()
     output = ""
     with ExitStack() as stack:
         for command in script.replace("\\\n", "").splitlines():
-            if variable := re.fullmatch(r"(\w+)='(.*)'", command):
-                environment = environment | {variable[1]: variable[2]}
-            elif command.endswith(" &"):
+            if command.endswith(" &"):
                 start_worker(command.removesuffix(" &"), environment, stack)
             else:
                 code = re.search(r"# exits with (\d)", command)
