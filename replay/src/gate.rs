@@ -65,6 +65,12 @@ impl Judgement {
     }
 }
 
+impl std::fmt::Display for Judgement {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.reason())
+    }
+}
+
 /// Judges the compared replays of a version, and whether each queue has evidence.
 pub(crate) fn judge(candidate: &Candidate, options: &PromoteOptions) -> Result<Judgement, Error> {
     let mut judgement = Judgement::default();

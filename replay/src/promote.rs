@@ -176,7 +176,8 @@ impl Candidate {
             let other =
                 self.try_out(control, &self.unjudged(admission, options), &listed, options, &|_| {}).await.err();
             let other = other.map(|error| format!(". Also, {error}")).unwrap_or_default();
-            return Err(PromoteError::new(format!("{}{other}", judgement.reason()), Obstacle::Findings(judgement)));
+            let message = format!("verdict {}: {judgement}{other}", judgement.decision().label());
+            return Err(PromoteError::new(message, Obstacle::Findings(judgement)));
         }
         self.try_out(control, &admission, &listed, options, progress).await?;
         let unchecked = options.without_replay.iter().map(|topic| format!("{topic}: its results are not checked"));

@@ -75,6 +75,34 @@ def test_a_promotion_is_checked_and_can_be_undone(bus: BusClient, jobs: str, ope
     assert bus.submit(jobs, {"n": 0}).result(timeout=30).operator_version == "1"
 
 
+@pytest.mark.parametrize("outcome", ["passed", "overridden"])
+def test_a_refusal_outlasts_its_replay(
+    local_bus: LocalBus, bus: BusClient, jobs: str, operator: str, outcome: str
+) -> None:
+    def replay(selection: str) -> str:
+        name = bus.replays.start(jobs, operator, filter=selection)
+        bus.replays.wait(name)
+        return name
+
+    failed = replay("data.n != 2")
+    with pytest.raises(BusError, match=r"pass accept=\[.*result.score") as refusal:
+        bus.replays.promote(failed, retire="1")
+    local_bus.run("replay", "delete", failed, "--yes")
+    one = replay("data.n == 0")
+    for canary in None, 0.5:
+        with pytest.raises(BusError, match="was refused.*at least 5 jobs"):
+            bus.replays.promote(one, retire="1", absolute=1, canary=canary)
+    with pytest.raises(BusError, match="was refused"):
+        local_bus.run("replay", "promote", one, "--retire", "1", "--if", "data.changed <= 1")
+    assert bus.submit(jobs, {"n": 0}).result(timeout=30).operator_version == "1"
+
+    if outcome == "passed":
+        bus.replays.promote(replay("data.n != 2"), retire="1", accept=re.findall('"(.+?)"', str(refusal.value)))
+    else:
+        bus.replays.promote(one, retire="1", override=operator)
+    assert bus.submit(jobs, {"n": 0}).result(timeout=30).operator_version == "2"
+
+
 def test_a_canary_is_checked_raised_and_completed(bus: BusClient, jobs: str, operator: str) -> None:
     name = bus.replays.start(jobs, operator, filter="data.n != 2")
     bus.replays.wait(name)

@@ -128,6 +128,37 @@ def test_a_release_checks_every_queue_and_an_undo_names_those_without_workers(te
     team.run("promote", "3", "--remove", kept, "--remove", removed)
 
 
+def test_a_refused_version_stays_refused_until_it_passes_or_is_overridden(team):
+    def wrong_from_two(x: int) -> int:
+        return min(x, 1)
+
+    def delete_replays():
+        for replay in json.loads(team.local.run("replay", "list", "--json"))["replays"]:
+            if replay["source"] == queue:
+                team.local.run("replay", "delete", replay["name"], "--yes")
+
+    queue, name = team.queue("task"), f"{team.name}@2"
+    team.deploy("1", {"task": same})
+    team.run("promote", "1")
+    for _ in range(3):
+        team.served_by("task")
+    team.bus.submit(queue, {"x": 2}).result(TIMEOUT)
+    team.deploy("2", {"task": wrong_from_two})
+    with pytest.raises(BusError, match="1 of 4 jobs"):
+        team.run("release", "2")
+
+    delete_replays()
+    team.run("replay", "2", "--limit-jobs", "1")
+    for flags in [], ["--canary", "50%"], ["--without-replay", queue], ["--hotfix", "outage"]:
+        with pytest.raises(BusError, match=f"{name} was refused"):
+            team.run("promote", "2", *flags)
+    with pytest.raises(BusError, match="the override names"):
+        team.run("promote", "2", "--override", f"{team.name}@3")
+    assert team.served_by("task") == "1"
+    team.run("promote", "2", "--hotfix", "outage", "--override", name)
+    assert (team.served_by("task"), team.status("2")["verdict"]["outcome"]) == ("2", "hotfix")
+
+
 def test_a_first_release_needs_a_worker_on_every_queue_and_a_full_list_of_them(team):
     late, handler = map(team.queue, ("late", "handler"))
     app = team.deploy("1", {"early": same, "late": same}, only=["early"])
