@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use arqon_admin::{Control, Error, Progress, ProgressFn, STALE_WARNING, counted, format_time, is_stale};
-use arqon_proto::wire::{self, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus};
+use arqon_proto::wire::{self, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus, VersionVerdict};
 use serde_json::{Value, json};
 
 use crate::{canary_document, verdict};
@@ -98,6 +98,10 @@ pub(super) fn has_workers(version: &AppVersionStatus) -> bool {
     version.queues.iter().any(|queue| queue.worker_count > 0)
 }
 
+fn open_jobs(queue: &AppQueueStatus) -> Option<u64> {
+    Some(queue.pinned_jobs?.max(queue.running_jobs?))
+}
+
 /// A sentence about a version: which jobs it gets, and when its workers can stop.
 pub fn summary(app: &AppStatus, version: &AppVersionStatus) -> String {
     let record = record(version);
@@ -107,15 +111,23 @@ pub fn summary(app: &AppStatus, version: &AppVersionStatus) -> String {
         sum.map_or_else(|| "jobs".to_owned(), |sum| counted(sum, "job"))
     };
     match record.phase() {
+        AppPhase::NotPromoted if app.verdict(&record.version).is_some_and(VersionVerdict::is_refusal) => {
+            format!("{name} is refused, and cannot be promoted")
+        }
         AppPhase::NotPromoted => format!("{name} is not promoted; release it with `arqon app release {name}`"),
         AppPhase::Live => format!("{name} is live"),
         AppPhase::Canary => {
             let share = app.canaries.iter().find(|it| it.is_running()).map_or(0, |it| it.share);
             format!("{name} is a canary, and gets {}% of the new pipelines", f64::from(share) / 1e4)
         }
+        AppPhase::Draining if version.queues.iter().all(|queue| open_jobs(queue) == Some(0)) => {
+            format!(
+                "{name} is draining, and has no open job; it retires in a few seconds, and then its workers can stop"
+            )
+        }
         AppPhase::Draining => format!(
             "{name} is draining; keep its workers running for its {}, until {} at the latest",
-            jobs(|queue| queue.pinned_jobs.zip(queue.running_jobs).map(|(pinned, running)| pinned.max(running))),
+            jobs(open_jobs),
             format_time(record.deadline_ms)
         ),
         AppPhase::Retired => {

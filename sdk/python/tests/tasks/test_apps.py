@@ -410,3 +410,64 @@ def test_a_retry_names_the_draining_version_and_can_move_to_the_live_one(team, c
     assert "draining" not in retry("--live")
     assert [task.job(job.reference).result() for job in jobs] == [0, 1]
     assert not list(team.bus.dead_letters(queue))
+
+
+def test_a_hotfix_takes_over_running_queued_delayed_and_joined_pipelines(team):
+    started, promoted = threading.Event(), threading.Event()
+
+    def slow() -> Call[str]:
+        started.set()
+        assert promoted.wait(TIMEOUT)
+        return part.call(0)
+
+    part, total, first = deploy_join(team, "1", slow=slow)
+    team.run("promote", "1")
+    team.local.run("queue", "pause", part.topic)
+    pinned = {"headers": {"arqonbus-app-version": f"{team.name}@1"}}
+    running, queued = first.submit(), part.options(**pinned).submit(0)
+    delayed = part.options(delay=1, **pinned).submit(0)
+    joined = total.join([part.call(x) for x in range(2)]).submit()
+    assert started.wait(TIMEOUT)
+    deploy_join(team, "2", slow=slow)
+    team.run("promote", "2", "--hotfix", "outage 17")
+    promoted.set()
+    team.local.run("queue", "resume", part.topic)
+    assert [job.result(TIMEOUT) for job in (running, queued, delayed, joined)] == ["2", "2", "2", "222"]
+    assert re.search(r"verdict: hotfix \(.*\): outage 17", team.local.run("app", "status", team.name))
+    assert '"outage 17"' in team.local.run("audit", "--since", "1h", "--json")
+
+
+def test_the_undo_of_a_first_version_gives_no_jobs_to_an_unreleased_one(team, caplog):
+    team.deploy("1", {"task": same})
+    team.run("promote", "1")
+    team.deploy("2", {"task": other})
+    team.run("undo", "1")
+    job = team.bus.submit(team.queue("task"), {"x": 1})
+    wait_until(lambda: f"{team.name}@1 is retired" in caplog.text)
+    team.deploy("3", {"task": same})
+    team.run("promote", "3")
+    assert job.result(TIMEOUT).operator_version == "3"
+
+
+def test_the_undo_of_an_unpromoted_version_refuses_it_until_an_administrator_overrides_that(team):
+    team.deploy("1", {"task": same})
+    team.run("promote", "1")
+    team.deploy("2", {"task": same})
+    assert "is now refused" in team.run("undo", "2")
+    assert "1:passed,2:refused" in team.local.run("app", "list")
+    unchecked = f"--without-replay={team.queue('task')}"
+    for flags in [unchecked], [unchecked, "--canary=10%"], ["--hotfix=outage"]:
+        with pytest.raises(BusError, match=f"{team.name}@2 was refused"):
+            team.run("promote", "2", *flags)
+
+    grants = [
+        f"--permission={it}" for it in (f"admin:{team.name}-task.*", f"read:{team.name}-task.*", "read:operators")
+    ]
+    key = f"--key={team.local.info['data']}/token.pem"
+    token = "--token=" + team.local.run("token", key, "--tenant=local", "--subject=ci", *grants).strip()
+    override = ["app", "promote", f"{team.name}@2", unchecked, f"--override={team.name}@2"]
+    for command in override, ["app", "forget", team.name, "--yes"]:
+        with pytest.raises(BusError, match="does not allow admin:operators"):
+            team.local.run(*command, token)
+    team.local.run(*override)
+    assert (team.served_by("task"), team.status("2")["verdict"]["outcome"]) == ("2", "overridden")

@@ -141,7 +141,14 @@ impl Change<'_> {
             [] => Ok(None),
             [version] => {
                 check_version(version)?;
-                Ok(Some(AppVersion { adopted: true, ..self.registered(version)? }))
+                let adopted = AppVersion { adopted: true, ..self.registered(version)? };
+                // An adopted version is live during a canary, and after an undo.
+                if let Err(refusal) = self.state.check_not_refused(&self.app.tenant, &adopted.queues[0])
+                    && !self.gets_live_jobs(version).await?
+                {
+                    return Err(refusal);
+                }
+                Ok(Some(adopted))
             }
             _ => {
                 let versions = listed(&serving, ", ");

@@ -191,3 +191,47 @@ fn a_queue_belongs_to_its_first_app_until_that_removes_the_task_or_is_forgotten(
     assert_eq!(state.claimed_queues("acme", "other"), ["a.jobs"]);
     assert_eq!(is_reserved(&state), Some(false));
 }
+
+/// With version 1 live, at a format that keeps verdicts.
+fn state_with_verdicts() -> MetadataState {
+    let mut state = state();
+    run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Verdicts.format() })).unwrap();
+    state
+}
+
+fn verdict(version: &str, outcome: VerdictOutcome) -> wire::VersionVerdict {
+    let about = wire::VersionVerdict::of_app("search", version);
+    wire::VersionVerdict { tenant: "acme".into(), topic: "a.jobs".into(), outcome: outcome.into(), ..about }
+}
+
+#[test]
+fn a_refused_version_gets_no_promotion_or_canary_until_its_app_is_forgotten() {
+    let mut state = state_with_verdicts();
+    run(&mut state, Command::RecordVerdict(verdict("2", VerdictOutcome::Refused))).unwrap();
+    let delete = wire::DeleteTopicCommand { tenant: "acme".into(), name: "a.jobs".into(), ..Default::default() };
+    run(&mut state, Command::DeleteTopic(delete)).unwrap();
+    for kind in [AppChange::Promote, AppChange::Canary] {
+        let refusal = change(&mut state, command(kind, "2", "1", &["b.jobs"])).unwrap_err();
+        assert!(refusal.message.starts_with("search@2 was refused"), "{}", refusal.message);
+    }
+    change(&mut state, command(AppChange::Forget, "", "", &[])).unwrap();
+    assert!(state.verdicts_of("acme").is_empty());
+}
+
+#[test]
+fn a_hotfix_ends_every_drain() {
+    let mut state = state_with_verdicts();
+    promote(&mut state, "2", "1").unwrap();
+    let verdict = Some(verdict("3", VerdictOutcome::Hotfix));
+    change(&mut state, ChangeAppCommand { verdict, ..command(AppChange::Promote, "3", "2", &QUEUES) }).unwrap();
+    assert_eq!(phases(&state), "1 retired, 2 retired, 3 live");
+}
+
+#[test]
+fn the_undo_of_a_first_version_keeps_the_app() {
+    let mut state = state_with_verdicts();
+    undo(&mut state, "1").unwrap();
+    assert!(state.apps()[0].versions[0].left_none_live);
+    promote(&mut state, "2", "").unwrap();
+    assert_eq!(phases(&state), "1 retired, 2 live");
+}
