@@ -172,10 +172,13 @@ pub async fn undo(control: &mut Control, app: &str, version: Option<&str>) -> Re
         return Err(Error::failed(format!("{app}@{newest} is already undone, and nothing changed{further}")));
     }
     Ok(Change::new(response, |status, version| match version_in(status, AppPhase::Live) {
+        _ if status.verdict(version).is_some_and(|it| it.is_refusal() && it.source() == wire::VerdictSource::Undo) => {
+            format!("{app}@{version} was not promoted, and is now refused; a running release will not make it live")
+        }
         Some(live) => format!("{app}@{version} is undone; {app}@{} is live", live.version),
         None => format!(
             "{app}@{version} is undone; no version of {app} is live, so its queues need the workers that served them before, \
-             and any other version takes live jobs unless it runs with --replays only"
+             or another release"
         ),
     }))
 }
