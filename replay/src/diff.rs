@@ -1,22 +1,30 @@
-//! Compares a replay's results with the original results of the same jobs.
+//! Compares a replay's results with the reference results of the same jobs.
+//!
+//! ```text
+//!   a queue's results ─► queue.rs ─────────────┐
+//!                                              ├─► tally.rs admits and counts ─► arqon-compare ─► score, verdict
+//!   a journal ─────────► pipeline/compare.rs ──┘
+//! ```
+//!
+//! The replay of a queue counts as a pipeline of one step.
 
-use std::collections::BTreeSet;
+mod queue;
+mod tally;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use arqon_admin::{Control, Error, Progress, ProgressFn, format_time, read_text};
-use arqon_compare::{About, Comparison, JobDifference, Jobs, ReasonKind, Rules, Summary};
-use arqon_proto::wire::{OperatorStatus, ReplayPhase};
+use arqon_compare::{About, JobDifference, Jobs, ReasonKind, Rules, StepReport, Summary};
+use arqon_proto::wire::ReplayPhase;
 use arqon_sdk::Client;
 
-use super::inputs::{ExpiredInputs, Inputs};
+pub use self::tally::StepCoverage;
+pub(crate) use self::tally::{Producer, Reference, Tally};
+use super::inputs::Inputs;
 use super::live::{LiveVersions, require_results};
-use super::original::{OriginalResults, OriginalsInfo};
-use super::pipeline::{Findings, PipelineComparison, Plan};
-use super::results::{Replayed, Side, add_replayed};
-use super::{Replay, list_operators, publish_times};
-
-/// The most operator IDs that a warning lists.
-const ID_COUNT_MAX: usize = 5;
+use super::pipeline::{Action, Plan, Selection, Shape, Trials};
+use super::{Replay, list_operators};
 
 /// How to compare the results.
 #[derive(Clone, Debug, Default)]
@@ -63,38 +71,50 @@ pub struct Diff {
     pub about: About,
     /// The number of jobs that succeeded in the new version.
     pub success_count: u64,
-    /// The worker groups that produced the original results.
+    /// The worker groups that produced the original results of a queue.
     pub groups: BTreeSet<String>,
+    /// For the replay of a queue, it has one step.
+    pub plan: Plan,
+    /// By topic, for the steps that the compared jobs reached.
+    pub steps: BTreeMap<String, StepCoverage>,
+    /// The jobs whose original results come from the replayed version itself.
+    pub own_count: usize,
+    /// The jobs that were left out, because the live version did not produce their original results.
+    pub not_live_count: usize,
     pub(super) options: DiffOptions,
-    pub(super) originals_info: OriginalsInfo,
-    /// Empty if the token may not list operators.
-    pub(super) operators: Vec<OperatorStatus>,
     /// The version that ran the baseline.
     pub(super) baseline: Option<String>,
-    pub(crate) pipeline: Option<Box<Findings>>,
-    pub(super) jobs: Jobs,
+    /// `None` for the replay of a queue, whose jobs are in their topic.
+    pub(super) trials: Option<Trials>,
+    old_versions: BTreeSet<String>,
+    jobs: Jobs,
 }
 
 impl Diff {
-    /// The versions that produced the original results.
+    /// The versions that produced the reference results, in the queues that the replay is named after.
     pub fn old_versions(&self) -> BTreeSet<String> {
-        self.originals_info.versions()
+        self.old_versions.clone()
     }
 
     /// The ID and version of each operator that produced original results of `topic`.
     pub(super) fn producers(&self, topic: &str) -> &BTreeSet<(String, String)> {
-        let step = self.pipeline.as_ref().and_then(|pipeline| pipeline.steps.get(topic));
-        step.map_or(&self.originals_info.producers, |step| &step.producers)
+        static NONE: BTreeSet<(String, String)> = BTreeSet::new();
+        self.steps.get(topic).map_or(&NONE, |step| &step.producers)
     }
 
     /// Whether its jobs have run `topic` on the new version.
     pub(crate) fn has_run(&self, topic: &str) -> bool {
-        (self.pipeline.is_some() || self.replay.spec.source == topic) && self.lack_of_evidence(topic, None).is_none()
+        self.steps.get(topic).is_some_and(|step| step.run_count > 0)
     }
 
-    /// Why a pipeline replay that passes is no evidence for its step `topic`.
+    /// The queues whose steps were compared only as calls, because of the plan or because their workers refuse replays.
+    pub(crate) fn skipped_queues(&self) -> impl Iterator<Item = &String> {
+        self.steps.iter().filter(|(_, step)| step.skipped_count > 0 && step.run_count == 0).map(|(topic, _)| topic)
+    }
+
+    /// Why a replay that passes is no evidence for its step `topic`.
     pub(crate) fn lack_of_evidence(&self, topic: &str, min_jobs: Option<u64>) -> Option<String> {
-        let count = self.pipeline.as_ref()?.steps.get(topic).map_or(0, |step| step.evidence_count);
+        let count = self.steps.get(topic).map_or(0, |step| step.evidence_count);
         let required = min_jobs.unwrap_or(0).max(1);
         (count < required).then(|| {
             let name = &self.replay.spec.name;
@@ -106,7 +126,7 @@ impl Diff {
     pub(crate) async fn add_inputs(&mut self, client: &Client) -> Result<(), Error> {
         let mut shown: Vec<_> = self.summary.shown_jobs().collect();
         shown.sort_by_key(|shown| shown.job);
-        let mut inputs = Inputs::new(client, &self.replay.spec.source, self.pipeline.as_deref());
+        let mut inputs = Inputs::new(client, &self.replay.spec.source, self.trials.as_ref());
         for job in shown {
             inputs.fill(job).await?;
         }
@@ -122,7 +142,7 @@ impl Diff {
         client: &Client,
         mut visit: impl FnMut(JobDifference) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut inputs = Inputs::new(client, &self.replay.spec.source, self.pipeline.as_deref());
+        let mut inputs = Inputs::new(client, &self.replay.spec.source, self.trials.as_ref());
         for job in &mut self.jobs {
             let mut job = job.map_err(Error::failed)?;
             inputs.fill(&mut job).await?;
@@ -130,6 +150,28 @@ impl Diff {
             visit(job)?;
         }
         Ok(())
+    }
+
+    /// Says which code the comparison has not tested.
+    fn add_untested(&mut self) {
+        let skipped = Vec::from_iter(self.skipped_queues().map(|topic| topic.trim_end_matches(".jobs"))).join(", ");
+        if let Some(missed) = self.summary.verdict.could_have_missed.as_mut().filter(|_| !skipped.is_empty()) {
+            *missed += &format!(" The code of {skipped} was not run, so only the calls to it were evaluated.");
+        }
+        // An app's version is new on all of its queues, and its promotion requires evidence for each.
+        if self.plan.selection.is_none() || !self.plan.app.is_empty() || self.summary.counts.both_succeeded() == 0 {
+            return;
+        }
+        let (tested, untested): (Vec<_>, Vec<_>) =
+            self.plan.changed_queues().into_iter().partition(|topic| self.has_run(topic));
+        if untested.is_empty() {
+            return;
+        }
+        self.about.warnings.push(format!("no compared job ran the new version of {}", untested.join(", ")));
+        if tested.is_empty() {
+            let reason = format!("no job ran on a new version; replay jobs that reach {}", untested.join(" or "));
+            self.summary.verdict.add(ReasonKind::NothingCompared, reason);
+        }
     }
 }
 
@@ -158,111 +200,105 @@ pub(super) async fn compare(
     is_for_promotion: bool,
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
-    let mut comparison = Comparison::new(options.parse_rules()?).map_err(Error::failed)?;
-    if options.score.is_some() {
-        comparison.keep_pairs().map_err(Error::failed)?;
-    }
     let replay = Replay::describe(control, name).await?;
-    let operators = list_operators(control).await?;
-    let live = &LiveVersions::list(control).await?;
-    if let Some(plan) = Plan::of(&replay)? {
-        let pipeline = PipelineComparison { client, replay, options, operators, is_for_promotion, live };
-        let compared = Box::pin(pipeline.run(plan, comparison)).await?;
-        compared.about.warnings.iter().for_each(|warning| progress(Progress::Warning(warning.clone())));
-        return Ok(compared);
-    }
-    let all = Replay::list(control, progress).await?;
-    let baseline = replay.baseline(&all);
-    let [first, last] = publish_times(client, &replay.spec).await?;
-    let originals = OriginalResults::new(client, &replay, first).await?;
-    let producers = originals.producers(options.group.as_deref(), &operators).await?;
-    let mut warnings = Vec::new();
-    if producers.groups.len() > 1 {
-        let groups = Vec::from_iter(&producers.groups);
-        let ambiguous =
-            format!("the groups {groups:?} all have results for these jobs; choose the original ones with --group");
-        if baseline.is_some() || is_for_promotion {
-            // Differences between the groups would be taken for noise, and another group's failures would hide new
-            // ones.
-            return Err(Error::invalid_argument(ambiguous));
+    let live = LiveVersions::list(control).await?;
+    let (plan, baseline) = match Plan::of(&replay)? {
+        Some(plan) => (plan, None),
+        None => {
+            let baseline = replay.baseline(&Replay::list(control, progress).await?).cloned();
+            (one_step(&replay, baseline.as_ref()), baseline)
         }
-        warnings.push(format!("{ambiguous} (by default, the first result of each job is used)"));
+    };
+    let mut tally = Tally::new(&replay, &plan, &live, &options, is_for_promotion)?;
+    let mut trials = None;
+    if replay.spec.is_pipeline() {
+        trials = Some(Box::pin(super::pipeline::read_trials(client, &mut tally)).await?);
+    } else {
+        let operators = list_operators(control).await?;
+        Box::pin(queue::read(client, baseline.as_ref(), &operators, &mut tally)).await?;
     }
-    let replayed = add_replayed(client, &replay, Side::New, &mut comparison).await?;
-    let mut expired = ExpiredInputs::default();
-    if let Some(baseline) = baseline {
-        add_replayed(client, baseline, Side::Baseline, &mut comparison).await?;
-        let inputs = Inputs::new(client, &replay.spec.source, None);
-        let jobs = Vec::from_iter(replayed.jobs.iter().copied());
-        expired = inputs.add_to(&mut comparison, jobs, options.score.as_ref()).await?;
-    }
-    let baseline_version = baseline.map(|baseline| baseline.spec.version.clone());
-    let originals_info = originals
-        .add(&producers, &replayed, baseline_version.as_deref(), is_for_promotion, live, &mut comparison)
-        .await?;
-    // Only the Spine knows which jobs a filter, sample or limit selected, but it reports how many.
-    if !replay.selects_all_jobs() && replay.state.phase() == ReplayPhase::Done {
-        comparison.add_missing(replay.completion().0.saturating_sub(replayed.jobs.len() as u64));
-    }
-    warnings.extend(caveats(&replay, baseline, &originals_info, &replayed));
-    let skipped = super::skipped_jobs(client, &replay).await?;
-    comparison.add_skipped(skipped.count);
-    warnings.extend(skipped.reason.clone());
-    let pairs = comparison.take_pairs();
-    let (mut summary, mut jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
-    expired.add_reason(&mut summary, &mut jobs)?;
+    let pairs = tally.comparison.take_pairs();
+    let (mut summary, jobs, found) = tally.finish()?;
     if let Some((scoring, pairs)) = options.score.as_ref().zip(pairs) {
-        summary.set_score(scoring.run(Inputs::new(client, &replay.spec.source, None), pairs).await?);
+        let inputs = Inputs::new(client, &replay.spec.source, trials.as_ref());
+        summary.set_score(scoring.run(inputs, pairs, found.labelled_count > 0).await?);
     }
-    require_results(&mut summary, originals_info.not_live_count);
+    require_results(&mut summary, found.not_live_count);
     let incomplete = incomplete(&replay);
-    for (kind, reason) in [(ReasonKind::Incomplete, &incomplete), (ReasonKind::Skipped, &skipped.reason)] {
+    for (kind, reason) in [(ReasonKind::Incomplete, &incomplete), (ReasonKind::Skipped, &found.skipped_reason)] {
         // These name the cause and the remedy, which the comparison does not know.
         if let Some(reason) = reason {
             summary.verdict.accept(kind);
             summary.verdict.add(kind, reason);
         }
     }
-    if let Some(baseline) = baseline.filter(|_| 2 * summary.noise.failing_once > summary.noise.jobs) {
-        let operator = baseline.operator();
-        let results = &baseline.spec.results;
-        warnings.push(format!(
-            "for most jobs, {operator} failed in only one of its two runs; check that it is replay_safe (the \
-             baseline's results are in {results})"
-        ));
-    }
-    warnings.iter().for_each(|warning| progress(Progress::Warning(warning.clone())));
-    let time = |time_ms: Option<u64>| time_ms.map(format_time).unwrap_or_default();
-    let old: Vec<_> =
-        originals_info.versions().iter().map(|version| format!("{}@{version}", replay.spec.operator_type)).collect();
+    let spec = &replay.spec;
+    let old = found.old_versions.iter().map(|version| format!("{}@{version}", spec.operator_type));
+    let [from, until] = found.times_ms.map(|time_ms| time_ms.map(format_time).unwrap_or_default());
     let about = About {
-        replay: replay.spec.name.clone(),
-        topic: replay.spec.source.clone(),
-        old_version: old.join(", "),
+        replay: spec.name.clone(),
+        topic: spec.source.clone(),
+        old_version: Vec::from_iter(old).join(", "),
         new_version: replay.operator(),
-        from: time(first),
-        until: time(last),
-        incomplete: incomplete.or(skipped.reason),
-        warnings,
-        steps: Vec::new(),
+        from,
+        until,
+        incomplete: incomplete.or(found.skipped_reason),
+        warnings: found.warnings,
+        steps: if spec.is_pipeline() { step_reports(&plan, &found.steps) } else { Vec::new() },
     };
-    Ok(Diff {
+    let baseline = baseline.map(|baseline| baseline.spec.version);
+    let mut diff = Diff {
+        baseline: baseline.or_else(|| found.old_versions.last().filter(|_| plan.has_baseline).cloned()),
+        success_count: found.success_count,
+        groups: found.groups,
+        steps: found.steps,
+        own_count: found.own_count,
+        not_live_count: found.not_live_count,
+        old_versions: found.old_versions,
         replay,
-        options,
         summary,
         about,
-        originals_info,
-        success_count: replayed.success_count,
-        groups: producers.groups,
-        operators,
-        baseline: baseline_version,
-        pipeline: None,
+        plan,
+        options,
+        trials,
         jobs,
-    })
+    };
+    diff.add_untested();
+    diff.about.warnings.iter().for_each(|warning| progress(Progress::Warning(warning.clone())));
+    Ok(diff)
+}
+
+/// The plan of a queue's replay.
+fn one_step(Replay { spec, .. }: &Replay, baseline: Option<&Replay>) -> Plan {
+    let step = Action::Run {
+        operator: spec.operator_type.clone(),
+        version: spec.version.clone(),
+        baseline: baseline.map(|baseline| baseline.spec.version.clone()),
+    };
+    Plan {
+        shape: Shape { source: spec.source.clone(), ..Shape::default() },
+        selection: Some(Selection { source: spec.source.clone(), ..Selection::default() }),
+        steps: [(spec.source.clone(), step)].into(),
+        has_baseline: baseline.is_some(),
+        ..Plan::default()
+    }
+}
+
+/// The source first.
+fn step_reports(plan: &Plan, steps: &BTreeMap<String, StepCoverage>) -> Vec<StepReport> {
+    let report = |(topic, step): (&String, &StepCoverage)| StepReport {
+        topic: topic.clone(),
+        action: plan.steps.get(topic).map_or_else(|| "read by edges".to_owned(), ToString::to_string),
+        jobs: step.run_count,
+        diverged: step.diverged_count,
+    };
+    let mut reports: Vec<_> = steps.iter().map(report).collect();
+    reports.sort_by_key(|report| report.topic != plan.shape.source);
+    reports
 }
 
 /// Why the comparison does not cover the whole replay, and what to do.
-pub(super) fn incomplete(replay: &Replay) -> Option<String> {
+fn incomplete(replay: &Replay) -> Option<String> {
     if replay.has_trimmed_jobs() {
         return Some(
             "the replay is incomplete: retention removed some of its jobs; replay more recent ones".to_owned(),
@@ -271,55 +307,4 @@ pub(super) fn incomplete(replay: &Replay) -> Option<String> {
     let remedy = if replay.has_ended() { "replay them again, or promote with --min-jobs" } else { "let it finish" };
     let is_partial = replay.state.phase() != ReplayPhase::Done;
     is_partial.then(|| format!("the replay is {} and has not run all of its jobs; {remedy}", replay.phase()))
-}
-
-/// Warnings about what the figures of a comparison do not show.
-fn caveats(
-    replay: &Replay,
-    baseline: Option<&Replay>,
-    originals_info: &OriginalsInfo,
-    replayed: &Replayed,
-) -> Vec<String> {
-    let OriginalsInfo { skipped_count, baseline_mismatch_count, own_count, not_live_count, .. } = originals_info;
-    let operator = replay.operator();
-    let ids = Vec::from_iter(replayed.operators.iter().take(ID_COUNT_MAX));
-    let baseline_operator = baseline.map(Replay::operator).unwrap_or_default();
-    let caveats = [
-        (
-            *own_count > 0,
-            format!(
-                "{operator} itself produced the original results of {own_count} jobs; a promotion ignores those jobs"
-            ),
-        ),
-        (
-            ids.len() > 1,
-            format!("{operator} matches several operators, such as {ids:?}; select one with --operator ID@VERSION"),
-        ),
-        (
-            *not_live_count > 0,
-            format!("{not_live_count} jobs that a retired or rolled-back version ran were not compared"),
-        ),
-        (*skipped_count > 0, format!("{skipped_count} cancelled or expired jobs were not compared")),
-        (
-            *baseline_mismatch_count > 0,
-            format!(
-                "the baseline does not apply to {baseline_mismatch_count} jobs: their original results were \
-                 not produced by {baseline_operator}"
-            ),
-        ),
-        (!replay.has_ended(), "the replay is not done yet; these are partial results".to_owned()),
-        (
-            replay.state.phase() == ReplayPhase::Cancelled,
-            "the replay was cancelled; these are partial results".to_owned(),
-        ),
-        (
-            baseline.is_some_and(|baseline| !baseline.has_ended()),
-            format!(
-                "the baseline is not done yet, so noise may be reported as a change; it needs workers of \
-                 {baseline_operator} that accept replays"
-            ),
-        ),
-        (replay.has_trimmed_jobs(), "the replay is incomplete: retention removed some of its jobs".to_owned()),
-    ];
-    caveats.into_iter().filter_map(|(applies, caveat)| applies.then_some(caveat)).collect()
 }

@@ -108,7 +108,7 @@ pub async fn preview_promotion(
     diff: &Diff,
     options: &PromoteOptions,
 ) -> Result<Option<Blocked>, Error> {
-    if !diff.replay.has_ended() || (diff.originals_info.own_count == 0 && diff.groups.len() <= 1) {
+    if !diff.replay.has_ended() || (diff.own_count == 0 && diff.groups.len() <= 1) {
         return check(diff, options);
     }
     match compare(client, control, &diff.replay.spec.name, options.check.diff.clone(), true, &|_| {}).await {
@@ -128,7 +128,7 @@ pub(crate) fn check(diff: &Diff, options: &PromoteOptions) -> Result<Option<Bloc
     let is_cancelled = replay.state.phase() == ReplayPhase::Cancelled;
     let own = options.check_of(&replay.spec.source);
     let gate = Gate { condition: own.condition.as_deref(), min_jobs: own.min_jobs, is_cancelled };
-    let left_out = diff.originals_info.not_live_count;
+    let left_out = diff.not_live_count;
     if let Some(lack) = gate.lack_of_jobs(summary).filter(|_| left_out > 0) {
         let cause = format!("the live version has too few results, and other versions ran {left_out} of the jobs");
         return Ok(Some(format!("{lack}: {cause}; {}", crate::live::REMEDY).into()));
@@ -270,7 +270,7 @@ fn figures_of(kind: ReasonKind, Summary { verdict, counts, .. }: &Summary) -> Op
         ReasonKind::Missing => vec!["missing"],
         ReasonKind::OnlyNewFailing => vec!["only_new_failing"],
         ReasonKind::NewlyFixed => vec!["newly_fixed"],
-        ReasonKind::Changed => vec!["changed"],
+        ReasonKind::Changed | ReasonKind::BaselineNeeded => vec!["changed"],
         ReasonKind::ChangedCalls => vec!["changed_calls"],
         ReasonKind::TestFailed => of_paths(PathStatus::Fail, "changed"),
         ReasonKind::TooFewJobs => of_paths(PathStatus::Inconclusive, "undecided"),
@@ -283,6 +283,7 @@ fn figures_of(kind: ReasonKind, Summary { verdict, counts, .. }: &Summary) -> Op
         ReasonKind::NewError => vec!["new_errors"],
         ReasonKind::NothingCompared
         | ReasonKind::Reordered
+        | ReasonKind::Outage
         | ReasonKind::Incomplete
         | ReasonKind::ScoreWorse
         | ReasonKind::ScoreUncertain

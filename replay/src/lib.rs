@@ -1,8 +1,8 @@
 //! Starts a replay, compares its results with the original results, and promotes the replayed version.
 //!
 //! ```text
-//!   diff      results.rs reads the replay's results, original.rs the original ones; calls.rs their calls;
-//!             live.rs says which count; arqon-compare compares them; inputs.rs reads the jobs that a report shows
+//!   diff      reads the results of a queue's or a pipeline's replay, and calls.rs their calls; live.rs says
+//!             which count; arqon-compare compares them; inputs.rs reads the jobs that a report shows
 //!   promote   candidate.rs compares the replays of an operator or an app, and gate.rs judges them; the cluster stores
 //!             the verdict, and manifest.rs the outcome; canary.rs gives the version a share of the live jobs first
 //!   pipeline  replays a job with all its steps
@@ -30,7 +30,6 @@ pub mod lifecycle;
 mod live;
 mod manifest;
 mod operator;
-mod original;
 pub mod pipeline;
 mod promote;
 mod results;
@@ -46,7 +45,7 @@ pub use arqon_compare::ScoreSettings;
 pub(crate) use canary::evidence_warnings;
 pub use canary::{CanaryOptions, canary_document, canary_text};
 pub use description::Replay;
-pub use diff::{Diff, DiffOptions, diff};
+pub use diff::{Diff, DiffOptions, StepCoverage, diff};
 pub use gate::{Blocked, Judgement, preview_promotion, promotion_blocker};
 pub use manifest::{Manifest, Range};
 pub(crate) use operator::listed as listed_operators;

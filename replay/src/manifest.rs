@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Replay;
 use super::diff::Diff;
-use super::pipeline::{Findings, Plan};
+use super::pipeline::{Plan, Trials};
 use super::results::with_artifact_names;
 
 const SCHEMA: &str = "arqonbus.replay.manifest.v1";
@@ -86,10 +86,10 @@ impl Manifest {
     /// # Errors
     /// A topic cannot be read.
     pub async fn of(client: &Client, compared: &Diff) -> Result<Self, Error> {
-        let Diff { replay, options, summary, originals_info, baseline, .. } = compared;
+        let Diff { replay, options, summary, baseline, .. } = compared;
         let spec = &replay.spec;
-        let (inputs, outputs) = match &compared.pipeline {
-            Some(findings) => pipeline_digests(findings)?,
+        let (inputs, outputs) = match &compared.trials {
+            Some(trials) => pipeline_digests(trials)?,
             None => digests(client, replay).await?,
         };
         let range =
@@ -99,7 +99,7 @@ impl Manifest {
             source: spec.source.clone(),
             ranges: spec.ranges.iter().map(range).collect(),
             operator: replay.operator(),
-            old_versions: originals_info.versions(),
+            old_versions: compared.old_versions(),
             group: options.group.clone(),
             baseline: baseline.clone(),
             filter: spec.filter.clone(),
@@ -193,12 +193,12 @@ async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), E
 }
 
 /// The digest of the jobs in a journal, and that of their final results.
-fn pipeline_digests(findings: &Findings) -> Result<(String, String), Error> {
+fn pipeline_digests(trials: &Trials) -> Result<(String, String), Error> {
     let mut inputs = Vec::new();
     let mut outputs = Vec::new();
-    for job in findings.jobs() {
-        inputs.push((job, digest(&findings.input(job)?.event)));
-        outputs.extend(findings.new_results(job)?.iter().map(|result| (job, digest(result))));
+    for job in trials.jobs() {
+        inputs.push((job, digest(&trials.input(job)?.event)));
+        outputs.extend(trials.new_results(job)?.iter().map(|result| (job, digest(result))));
     }
     Ok((combined(inputs), combined(outputs)))
 }

@@ -31,11 +31,12 @@ mod walk;
 
 pub use case::{Case, Cases, Step, Trace, Via, is_same};
 pub(crate) use case::{application_headers, without_artifact_positions};
-pub(super) use compare::{Findings, PipelineComparison};
+pub(super) use compare::read_trials;
 pub use drive::drive;
 pub use edges::Edges;
 pub use finals::{FinalResult, Finals};
 pub use history::history;
+pub(super) use journal::Trials;
 pub use options::PipelineOptions;
 pub(crate) use outcomes::json_text;
 pub(crate) use plan::NOT_REPLAY_SAFE;

@@ -1,80 +1,11 @@
 //! Job results in the form used for comparison.
 
-use std::collections::{BTreeSet, HashSet};
-
-use arqon_admin::{CLOCK_SKEW_MS, Error};
-use arqon_compare::{Comparison, Job, Layout, Outcome};
-use arqon_proto::wire::{self, Cause};
+use arqon_admin::Error;
+use arqon_compare::{Layout, Outcome};
+use arqon_proto::wire;
 use arqon_proto::{ARTIFACTS_HEADER, ArtifactName, DTYPE_HEADER, SHAPE_HEADER};
-use arqon_sdk::{Client, ConsumerOptions, Event, From};
+use arqon_sdk::{Client, Event};
 use bytes::Bytes;
-
-use super::contents::load;
-use super::{Replay, calls};
-
-/// The side of a comparison that a replay's results belong to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
-    New,
-    Baseline,
-}
-
-/// What a replay has produced.
-#[derive(Debug, Default)]
-pub(super) struct Replayed {
-    /// The jobs that have a result.
-    pub jobs: HashSet<Job>,
-    pub success_count: u64,
-    /// The IDs of the operators that produced the results.
-    pub operators: BTreeSet<String>,
-}
-
-/// Adds the results of a replay to `comparison`.
-pub(super) async fn add_replayed(
-    client: &Client,
-    replay: &Replay,
-    side: Side,
-    comparison: &mut Comparison,
-) -> Result<Replayed, Error> {
-    let from = From::Time(replay.state.created_ms.saturating_sub(CLOCK_SKEW_MS));
-    let id = replay.id();
-    let mut replayed = Replayed::default();
-    for_each_result(
-        client,
-        &replay.spec.results,
-        from,
-        |cause| cause.replay_id == id,
-        |_, cause, outcome| {
-            let job = Job { partition: cause.partition, offset: cause.offset };
-            if cause.replay_id != id || !replayed.jobs.insert(job) {
-                return Ok(true);
-            }
-            replayed.success_count += u64::from(outcome.is_some_and(|outcome| outcome.failure.is_none()));
-            insert_name(&mut replayed.operators, &cause.operator_id);
-            let replay_created_ms = replay.state.created_ms;
-            let outcome = outcome.map(|outcome| Outcome { replay_created_ms, ..outcome.clone() });
-            let put = match (side, &outcome) {
-                (Side::New, Some(outcome)) => comparison.put_new(job, outcome),
-                (Side::New, None) => {
-                    comparison.put_unreadable(job);
-                    Ok(())
-                }
-                (Side::Baseline, Some(outcome)) => comparison.put_baseline(job, outcome),
-                (Side::Baseline, None) => Ok(()),
-            };
-            put.map(|()| true)
-        },
-    )
-    .await?;
-    Ok(replayed)
-}
-
-/// Adds a name unless it is empty.
-pub(super) fn insert_name(names: &mut BTreeSet<String>, name: &str) {
-    if !name.is_empty() && !names.contains(name) {
-        names.insert(name.to_owned());
-    }
-}
 
 /// When the first and the last job of the ranges were published, in Unix milliseconds. Jobs that retention has removed
 /// are skipped.
@@ -99,31 +30,6 @@ pub async fn publish_times(client: &Client, spec: &wire::ReplaySpec) -> Result<[
         }
     }
     Ok(times)
-}
-
-/// Calls `visit` for each event of a topic that has a cause, up to the topic's current end or until it returns `false`.
-/// Its outcome is `None` if it is unreadable, and empty unless `is_compared` accepts the cause.
-pub(super) async fn for_each_result(
-    client: &Client,
-    topic: &str,
-    from: From,
-    is_compared: impl Fn(&Cause) -> bool,
-    mut visit: impl FnMut(&Event, &Cause, Option<&Outcome>) -> Result<bool, arqon_compare::Error>,
-) -> Result<(), Error> {
-    let options = ConsumerOptions { from, stop_at_end: true, ..Default::default() };
-    let mut consumer = client.consumer(topic, options).await?.with_payload_references();
-    while let Some(event) = consumer.next().await? {
-        let Some(cause) = event.cause.as_deref() else { continue };
-        let mut outcome = Some(Outcome::default());
-        if is_compared(cause) {
-            let calls = calls::of_result(client, &event).await?;
-            outcome = load(client, &event).await?.map(|loaded| Outcome { calls, ..loaded });
-        }
-        if !visit(&event, cause, outcome.as_ref()).map_err(Error::failed)? {
-            return Ok(());
-        }
-    }
-    Ok(())
 }
 
 /// The payload, and the digests of the event's artifacts. An artifact's name includes where and when it was uploaded, so

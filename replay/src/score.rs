@@ -109,10 +109,9 @@ impl Scoring {
         Ok(sample)
     }
 
-    /// Scores `pairs`, whose jobs are in `inputs`.
-    pub(super) async fn run(&self, mut inputs: Inputs<'_>, pairs: Pairs) -> Result<Score, Error> {
+    /// Scores `pairs`, whose jobs are in `inputs`. Those of a set may have expected values, which makes it `is_labelled`.
+    pub(super) async fn run(&self, mut inputs: Inputs<'_>, pairs: Pairs, is_labelled: bool) -> Result<Score, Error> {
         let mut all = Scores::new(self.settings.clone(), self.expected.as_ref().map(|file| file.digest.clone()));
-        let is_labelled = inputs.pipeline.is_some_and(|pipeline| pipeline.is_labelled);
         let needs_expected = self.expected.is_some() || self.uses_expected.unwrap_or(is_labelled);
         let mut timeout_count = 0;
         for pair in pairs {

@@ -119,10 +119,7 @@ fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     succeed(&mut arqon(&format!("{start} wrong --baseline 3")), b"");
     let rejected = run(&mut arqon("replay promote wrong --retire 1"), b"");
     let reported = String::from_utf8(rejected.stderr).unwrap();
-    assert!(
-        reported.contains("cannot promote") && reported.contains("the baseline does not apply to 4 jobs"),
-        "{reported}"
-    );
+    assert!(reported.contains("cannot promote") && reported.contains("4 jobs had no baseline"), "{reported}");
 
     let replays = documents(&mut arqon(&format!("{start} right --baseline")), b"");
     assert_eq!((&replays[1]["operator"], &replays[1]["phase"]), (&json!("genesis@1"), &json!("done")));
@@ -279,7 +276,7 @@ fn an_operator_is_replayed_and_promoted_by_its_id() {
     // The new version agrees with itself, which proves nothing.
     succeed(&mut arqon("replay start --source genesis.jobs --operator g2 --from 7 --name own --wait"), b"");
     let (code, error) = outcome(&mut arqon("replay promote own --retire 1"));
-    assert!(code == Some(1) && error.contains("itself produced the original results of 4 jobs"), "{error}");
+    assert!(code == Some(1) && error.contains("4 jobs had results of g2@2 itself"), "{error}");
     cluster.stop();
 }
 

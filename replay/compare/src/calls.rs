@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::Outcome;
+use crate::{Outcome, input};
 
 /// The paths below a call's prefix for a call that only the old or only the new version makes.
 pub(crate) const MISSING_PATH: &str = "(missing)";
@@ -90,6 +90,14 @@ impl Calls {
 }
 
 impl Call {
+    /// Its arguments, for a report.
+    pub(crate) fn excerpt(&self) -> String {
+        match &self.arguments.failure {
+            Some(reason) => format!("sha256:{} ({reason})", self.digest),
+            None => input::excerpt(&self.arguments),
+        }
+    }
+
     /// The options as a JSON object.
     pub(crate) fn options_text(&self) -> String {
         Value::from_iter(self.options.iter().flatten().map(|(name, value)| (name.clone(), value.clone()))).to_string()
@@ -110,19 +118,8 @@ pub(crate) fn is_call_path(path: &str) -> bool {
     path.starts_with(PREFIX_START)
 }
 
-/// The change at a call's path. It continues a sentence that starts with "3 of 200 jobs".
-pub(crate) fn describe(path: &str) -> Option<String> {
+/// The target in a call's path, and the path below it.
+pub(crate) fn split_path(path: &str) -> Option<(&str, &str)> {
     let (target, below) = path.strip_prefix(PREFIX_START)?.split_once(')')?;
-    let below = below.trim_start_matches('.');
-    Some(match below {
-        MISSING_PATH => format!("would have left out a call to `{target}`"),
-        EXTRA_PATH => format!("would have made an extra call to `{target}`"),
-        "" | DIGEST_PATH => format!("would have called `{target}` with other arguments"),
-        _ => match below.strip_prefix(OPTIONS_PATH) {
-            Some(option) => {
-                format!("would have called `{target}` with another option `{}`", option.trim_start_matches('.'))
-            }
-            None => format!("would have called `{target}` with another `{below}`"),
-        },
-    })
+    Some((target, below.trim_start_matches('.')))
 }

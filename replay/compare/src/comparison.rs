@@ -7,8 +7,8 @@ use std::{
 };
 
 use crate::{
-    Class, Distribution, FAILURE_PATH, Job, JobDifference, Jobs, Measure, Outcome, PathStatus, ReasonKind, Rules,
-    Verdict,
+    Change, Class, Distribution, FAILURE_PATH, Job, JobDifference, Jobs, Measure, Outcome, PathStatus, ReasonKind,
+    Rules, Subject, Verdict,
     calls::is_call_path,
     coverage::Coverage,
     differences::{Difference, Differences, Location},
@@ -16,10 +16,7 @@ use crate::{
     errors::Errors,
     excerpt::error_excerpt,
     groups::Inputs,
-    limits::{
-        EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, PATH_COUNT_MAX, REASON_LENGTH_MAX, SUMMARY_PATH_COUNT_MAX,
-        UNJUDGED_REASON_COUNT_MAX,
-    },
+    limits::{EXAMPLE_COUNT_MAX, PATH_COUNT_MAX, REASON_LENGTH_MAX, SUMMARY_PATH_COUNT_MAX, UNJUDGED_REASON_COUNT_MAX},
     noise::{Baseline, Observations},
     order::Rankings,
     parsed::Parsed,
@@ -27,7 +24,7 @@ use crate::{
     record::Record,
     run_time::RunTimes,
     store::{Span, Store},
-    summary::{Counts, Examples, JobExample, Noise, NoisyPath, PathDifference, Summary},
+    summary::{Counts, Noise, NoisyPath, PathDifference, Summary},
     worst::Worst,
 };
 
@@ -45,10 +42,11 @@ pub struct Comparison<F = File> {
     pairs: Option<crate::Pairs>,
     jobs: HashMap<Job, JobState>,
     counts: Counts,
-    examples: BTreeMap<Class, ExampleJobs>,
     differences: Differences,
     noise: Differences,
     noisy_jobs: Noise,
+    /// Where a rerun of the old version differs from its recorded result.
+    unreproduced: Differences,
     baseline: Baseline,
     inputs: Inputs,
     errors: Errors,
@@ -81,37 +79,63 @@ struct Outcomes {
 struct Findings {
     worst: Worst,
     changed_content: Worst,
-    /// By the digest of a path: the number of jobs with a change there that noise does not explain, and the worst.
-    paths: BTreeMap<u64, (u64, Option<JobDifference>)>,
+    both_failed: Vec<JobDifference>,
+    /// By the digest of a path.
+    paths: BTreeMap<u64, PathFindings>,
     /// By schema, path and measure; the first [`PATH_COUNT_MAX`] that occur.
     sketches: BTreeMap<(String, String, Measure), Sketch>,
-    /// By path: the number of jobs in which a call has changed there.
-    calls: BTreeMap<String, u64>,
+}
+
+/// The changes at one path that noise does not explain.
+#[derive(Debug, Default)]
+struct PathFindings {
+    job_count: u64,
+    is_certain: bool,
+    worst: Option<JobDifference>,
 }
 
 impl Findings {
-    fn add_calls(&mut self, record: &Record, counts: &mut Counts) {
-        let failed = record.changes().filter(|found| found.has_failed());
-        let (calls, results): (Vec<_>, Vec<_>) = failed.partition(|found| is_call_path(found.path));
-        counts.changed_calls += u64::from(!calls.is_empty());
-        counts.changed_calls_only += u64::from(!calls.is_empty() && results.is_empty());
-        for found in calls {
-            if self.calls.len() < PATH_COUNT_MAX || self.calls.contains_key(found.path) {
-                *self.calls.entry(found.path.to_owned()).or_default() += 1;
-            }
+    /// The changed paths of all schemas.
+    fn changes(&self, differences: &Differences, unreproduced: &Differences) -> Vec<Change> {
+        let mut changes = BTreeMap::<Subject, Change>::new();
+        for (location, difference) in differences.iter() {
+            let Some(found) = self.paths.get(&location.digest()).filter(|found| found.job_count > 0) else { continue };
+            let change = changes.entry(Subject::at(&location.path)).or_insert_with_key(|subject| Change {
+                subject: subject.clone(),
+                jobs: 0,
+                is_certain: false,
+                is_over_limit: false,
+                needs_baseline: true,
+            });
+            change.jobs += found.job_count;
+            change.is_certain |= found.is_certain;
+            change.is_over_limit |= difference.change.is_over_limit();
+            // Noise sets the recorded result apart about as often as the new one, and never excuses breaking a rule.
+            let unreproduced_count = unreproduced.get(location).map_or(0, |it| it.job_count);
+            change.needs_baseline &= 4 * unreproduced_count >= found.job_count && !change.is_over_limit;
         }
+        let mut changes = Vec::from_iter(changes.into_values());
+        changes.sort_by_key(|change| std::cmp::Reverse(change.jobs));
+        changes
     }
 
     fn add(&mut self, job: Job, record: &Record) {
-        if record.class() != Class::Equal {
-            self.worst.add(record.largest(job));
+        match record.class() {
+            Class::Equal => {}
+            Class::BothFailed if self.both_failed.len() < EXAMPLE_COUNT_MAX => {
+                self.both_failed.push(record.largest(job))
+            }
+            _ => self.worst.add(record.largest(job)),
         }
         if let Some(found) = record.changes().find(|found| found.change.size().0 == Measure::Content) {
             self.changed_content.add(record.at(job, found));
         }
         for found in record.changes() {
-            let Some((count, worst)) = self.paths.get_mut(&found.digest) else { continue };
-            *count += 1;
+            let Some(PathFindings { job_count, is_certain, worst }) = self.paths.get_mut(&found.digest) else {
+                continue;
+            };
+            *job_count += 1;
+            *is_certain |= found.has_failed();
             let (measure, value) = found.change.size();
             if worst.as_ref().is_none_or(|worst| (Some(measure), value) > (worst.measure, worst.value)) {
                 *worst = Some(record.at(job, found));
@@ -125,9 +149,6 @@ impl Findings {
         }
     }
 }
-
-/// Examples from the jobs with the lowest partition and offset.
-type ExampleJobs = BTreeMap<Job, JobExample>;
 
 /// An outcome was rejected. The comparison is left unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -160,10 +181,10 @@ impl<F: Read + Write + Seek> Comparison<F> {
             pairs: None,
             jobs: HashMap::new(),
             counts: Counts::default(),
-            examples: BTreeMap::new(),
             differences: Differences::default(),
             noise: Differences::default(),
             noisy_jobs: Noise::default(),
+            unreproduced: Differences::default(),
             baseline: Baseline::default(),
             inputs: Inputs::default(),
             errors: Errors::default(),
@@ -288,21 +309,22 @@ impl<F: Read + Write + Seek> Comparison<F> {
         Ok(*slot(outcomes))
     }
 
-    /// Adds an outcome of the old version and compares it.
+    /// Adds an outcome of the old version and compares it. Returns the job's class, unless it is not compared. All jobs
+    /// that succeeded in both versions are [`Class::Equal`] here, because the noise is not known yet.
     ///
     /// # Errors
     /// The job already has one, or the file cannot be read or written.
-    pub fn put_old(&mut self, job: Job, old: &Outcome) -> Result<(), Error> {
+    pub fn put_old(&mut self, job: Job, old: &Outcome) -> Result<Option<Class>, Error> {
         let Outcomes { new, baseline, input } = match self.jobs.get(&job) {
             Some(JobState::Compared(_)) => return Err(Error::Duplicate(job)),
-            Some(JobState::Excluded) => return Ok(()),
+            Some(JobState::Excluded) => return Ok(None),
             Some(JobState::Waiting(outcomes)) => *outcomes,
             None => Outcomes::default(),
         };
         let new = new.map(|span| self.store.outcome(span)).transpose()?;
         if let Some(reason) = new.as_ref().and_then(|new| call_problem(old, new)) {
             self.put_unjudged(job, reason);
-            return Ok(());
+            return Ok(None);
         }
         let baseline = baseline.map(|span| self.store.outcome(span)).transpose()?;
         let baseline = baseline.filter(|run| run.calls.problem.is_none());
@@ -310,18 +332,20 @@ impl<F: Read + Write + Seek> Comparison<F> {
         self.baseline.spool(&mut self.store)?;
         let failure = |outcome: &Outcome| outcome.failure.clone();
         let mut results = None;
-        let record = match (old.failure.is_some(), &new) {
-            (_, None) => self.count(Class::Missing, job, None),
-            (true, Some(new)) if new.failure.is_some() => self.compare_failures(job, old, new),
-            (true, Some(_)) => self.count(Class::NewlyFixed, job, failure(old)),
-            (false, Some(new)) if new.failure.is_some() => self.count(Class::NewlyFailing, job, failure(new)),
+        let (class, record) = match (old.failure.is_some(), &new) {
+            (_, None) => (Class::Missing, self.count(Class::Missing, None)?),
+            (true, Some(new)) if new.failure.is_some() => (Class::BothFailed, self.compare_failures(job, old, new)?),
+            (true, Some(_)) => (Class::NewlyFixed, self.count(Class::NewlyFixed, failure(old))?),
+            (false, Some(new)) if new.failure.is_some() => {
+                (Class::NewlyFailing, self.count(Class::NewlyFailing, failure(new))?)
+            }
             (false, Some(new)) => {
                 let payloads = Parsed::pair(old, new);
                 let (record, observations) = self.compare(job, &payloads)?;
                 results = Some((payloads, observations));
-                Ok(record)
+                (Class::Equal, record)
             }
-        }?;
+        };
         let (payloads, observations) = results.unzip();
         let rerun = baseline.as_ref().and_then(|baseline| self.record_noise(job, old, baseline, payloads));
         let index = input.unwrap_or_else(|| self.inputs.add(None, None));
@@ -336,14 +360,45 @@ impl<F: Read + Write + Seek> Comparison<F> {
             self.baseline.add_failures(index, has_failed(old), has_failed(new), baseline.as_ref().map(has_failed));
         }
         self.jobs.insert(job, JobState::Compared(record));
-        Ok(())
+        Ok(Some(class))
     }
 
-    fn count(&mut self, class: Class, job: Job, failure: Option<String>) -> io::Result<Option<Span>> {
+    /// As [`Self::put_old`], for a job that the old version has run again although it had `recorded` a success. That
+    /// success still counts if the new version repeats it, or if only the rerun fails.
+    ///
+    /// # Errors
+    /// As [`Self::put_old`].
+    pub fn put_rerun(&mut self, job: Job, rerun: &Outcome, recorded: &Outcome) -> Result<Option<Class>, Error> {
+        let span = self.waiting(job).and_then(|outcomes| outcomes.new);
+        let new = span.map(|span| self.store.outcome(span)).transpose()?;
+        let Some(new) = new.filter(|new| new.failure.is_none()) else { return self.put_old(job, rerun) };
+        let differences = |old, new| payload::compare(&self.rules, job, &Parsed::pair(old, new), None).differences;
+        if rerun.failure.is_some() || differences(recorded, &new).is_empty() {
+            return self.put_old(job, recorded);
+        }
+        let unreproduced = differences(rerun, recorded);
+        self.unreproduced.merge(unreproduced);
+        self.put_old(job, rerun)
+    }
+
+    /// Adds the comparable parts of a job whose new run could not reach its end. The job has changed if they differ.
+    /// Otherwise it is unjudged for this `reason`, and `None` is returned.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn put_partial(&mut self, job: Job, [old, new]: [&Outcome; 2], reason: &str) -> Result<Option<Class>, Error> {
+        let record = self.compare_parts(job, old, new)?;
+        match record {
+            Some(_) => drop(self.jobs.insert(job, JobState::Compared(record))),
+            None => self.put_unjudged(job, reason),
+        }
+        Ok(record.map(|_| Class::Changed))
+    }
+
+    fn count(&mut self, class: Class, failure: Option<String>) -> io::Result<Option<Span>> {
         let failure = failure.as_deref().map(error_excerpt);
         let record = Record::of_class(class, failure.as_deref()).write(&mut self.store)?;
         self.counts.add(class);
-        keep_example(self.examples.entry(class).or_default(), JobExample { job, failure, paths: Vec::new() });
         Ok(Some(record))
     }
 
@@ -352,14 +407,11 @@ impl<F: Read + Write + Seek> Comparison<F> {
         let new = payloads[1].outcome;
         let compared = payload::compare(&self.rules, job, payloads, self.baseline.observer(old, new));
         if let Some(pairs) = &mut self.pairs {
-            let mut new = new.clone();
-            // Within the rules, the recorded result holds for the new arguments too.
-            new.calls.is_result_assumed &= compared.differences.iter().any(|(at, _)| is_call_path(&at.path));
-            pairs.add(job, old, &new)?;
+            pairs.add(job, old, new)?;
         }
         self.counts.unchecked_calls += u64::from(compared.has_unlisted_calls);
         self.counts.unlisted_calls += u64::from(!new.calls.unlisted.is_empty());
-        compared.orders.iter().for_each(|(path, order)| self.rankings.add(path.clone(), *order));
+        compared.orders.iter().for_each(|(path, order)| self.rankings.add(job, path.clone(), *order));
         let mut record = None;
         if compared.differences.is_empty() && compared.tolerated.is_empty() {
             self.counts.add(Class::Equal);
@@ -376,11 +428,19 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// A job that fails in both versions has changed if it makes other calls before that.
     fn compare_failures(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<Option<Span>> {
         let [one, other] = [old, new].map(|outcome| Outcome { calls: outcome.calls.clone(), ..Outcome::default() });
-        let compared = payload::compare(&self.rules, job, &Parsed::pair(&one, &other), None);
-        if compared.differences.is_empty() || old.calls.obstacle(&new.calls).is_some() {
-            return self.count(Class::BothFailed, job, new.failure.clone());
+        match self.compare_parts(job, &one, &other)? {
+            None => self.count(Class::BothFailed, new.failure.clone()),
+            changed => Ok(changed),
         }
-        let record = Record::of_results("", &compared).write(&mut self.store)?;
+    }
+
+    /// Counts the job and returns its record, if the outcomes differ. No noise excuses that.
+    fn compare_parts(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<Option<Span>> {
+        let compared = payload::compare(&self.rules, job, &Parsed::pair(old, new), None);
+        if compared.differences.is_empty() || old.calls.obstacle(&new.calls).is_some() {
+            return Ok(None);
+        }
+        let record = Record::of_results(&old.schema, &compared).write(&mut self.store)?;
         self.counts.jobs += 1;
         self.differences.merge(compared.differences);
         Ok(Some(record))
@@ -427,9 +487,8 @@ impl<F: Read + Write + Seek> Comparison<F> {
         let records = self.sorted_records()?;
         let (mut tested, statuses, groups) = self.baseline.finish(&mut self.store, self.inputs)?;
         let (new_errors, error_reason) = self.errors.finish(tested.iter_mut().find(|one| one.path == FAILURE_PATH));
-        let Self { rules, coverage, mut store, mut counts, mut examples, differences, noise, mut noisy_jobs, .. } =
-            self;
-        let paths = differences.iter().map(|(location, _)| (location.digest(), (0, None))).collect();
+        let Self { rules, coverage, mut store, mut counts, differences, noise, mut noisy_jobs, .. } = self;
+        let paths = differences.iter().map(|(location, _)| (location.digest(), PathFindings::default())).collect();
         let mut findings = Findings { paths, ..Findings::default() };
         // Jobs with differences can only be classified now that the noise is known.
         for (job, span) in records.iter().filter_map(|(job, span)| Some((*job, (*span)?))) {
@@ -443,24 +502,23 @@ impl<F: Read + Write + Seek> Comparison<F> {
                     counts.unchecked += u64::from(!record.is_confirmed());
                     noisy_jobs.jobs_excused += u64::from(!record.differences.is_empty());
                 }
-                (None, class) => {
+                (None, _) => {
                     counts.changed += 1;
-                    findings.add_calls(&record, &mut counts);
+                    let failed = record.changes().filter(|found| found.has_failed());
+                    let (calls, results): (Vec<_>, Vec<_>) = failed.partition(|found| is_call_path(found.path));
+                    counts.changed_calls += u64::from(!calls.is_empty());
+                    counts.changed_calls_only += u64::from(!calls.is_empty() && results.is_empty());
                     counts.undecided += u64::from(record.status != Some(PathStatus::Fail));
                     counts.over_limit += u64::from(record.changes().any(|found| found.change.is_over_limit()));
-                    if counts.changed > EXAMPLE_COUNT_MAX as u64 {
-                        continue;
-                    }
-                    let counted = record.changes().filter(|found| findings.paths.contains_key(&found.digest));
-                    let paths = counted.take(EXAMPLE_PATH_COUNT_MAX).map(|found| found.path.to_owned()).collect();
-                    keep_example(examples.entry(class).or_default(), JobExample { job, failure: None, paths });
                 }
             }
         }
         let mut verdict = Verdict::new(&counts, tested);
         verdict.explain_unjudged(self.unjudged);
-        verdict.add_calls(&counts, findings.calls);
-        self.rankings.lost().take(3).for_each(|message| verdict.add(ReasonKind::Reordered, message));
+        let mut changes = findings.changes(&differences, &self.unreproduced);
+        verdict.add_changes(&counts, &changes);
+        self.rankings.lost().take(3).for_each(|(_, message)| verdict.add(ReasonKind::Reordered, message));
+        changes.extend(self.rankings.lost().map(|(change, _)| change));
         error_reason.into_iter().for_each(|message| verdict.add(ReasonKind::NewError, message));
         if statuses.is_truncated && counts.changed > 0 {
             let message =
@@ -475,10 +533,11 @@ impl<F: Read + Write + Seek> Comparison<F> {
             paths,
             paths_left_out,
             paths_are_cut: differences.is_truncated,
+            changes,
             noise: with_noisy_paths(noisy_jobs, &noise, &differences),
-            examples: to_examples(examples),
             rule_warnings: coverage.warnings(&rules),
             worst: findings.worst.into_sorted(),
+            both_failed: findings.both_failed,
             changed_content: findings.changed_content.into_sorted(),
             distributions: distributions(findings.sketches),
             new_errors,
@@ -499,7 +558,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
                 JobState::Waiting(Outcomes { new: Some(new), .. }) => {
                     let failure = self.store.outcome(new)?.failure;
                     self.counts.only_new_failing += u64::from(failure.is_some());
-                    records.push((job, self.count(Class::OnlyNew, job, failure)?));
+                    records.push((job, self.count(Class::OnlyNew, failure)?));
                 }
                 JobState::Waiting(_) | JobState::Excluded => {}
             }
@@ -519,10 +578,10 @@ fn call_problem<'a>(old: &'a Outcome, new: &'a Outcome) -> Option<&'a str> {
 fn changed_paths(
     differences: &Differences,
     noise: &Differences,
-    mut changes: BTreeMap<u64, (u64, Option<JobDifference>)>,
+    mut changes: BTreeMap<u64, PathFindings>,
 ) -> (Vec<PathDifference>, u64) {
     let paths = differences.iter().filter_map(|(location, found)| {
-        let (jobs, worst) = changes.remove(&location.digest())?;
+        let PathFindings { job_count: jobs, worst, .. } = changes.remove(&location.digest())?;
         let mut path = to_path_difference(location, found);
         let mut worst = worst?;
         if noise.get(location).is_some() {
@@ -557,25 +616,6 @@ fn with_noisy_paths(counts: Noise, noise: &Differences, differences: &Difference
 fn distributions(sketches: BTreeMap<(String, String, Measure), Sketch>) -> Vec<Distribution> {
     let all = sketches.into_iter().filter_map(|((schema, path, measure), sketch)| sketch.finish(schema, path, measure));
     ranked(all, |distribution| distribution.changed).0
-}
-
-fn to_examples(mut examples: BTreeMap<Class, ExampleJobs>) -> Examples {
-    let mut examples = |class: Class| examples.remove(&class).unwrap_or_default().into_values().collect();
-    Examples {
-        both_failed: examples(Class::BothFailed),
-        changed: examples(Class::Changed),
-        newly_failing: examples(Class::NewlyFailing),
-        newly_fixed: examples(Class::NewlyFixed),
-        missing: examples(Class::Missing),
-        only_new: examples(Class::OnlyNew),
-    }
-}
-
-fn keep_example(lowest: &mut ExampleJobs, example: JobExample) {
-    lowest.insert(example.job, example);
-    if lowest.len() > EXAMPLE_COUNT_MAX {
-        lowest.pop_last();
-    }
 }
 
 /// Sorts by job count, highest first, and truncates to the summary's limit. Also returns the number of paths omitted.

@@ -143,6 +143,8 @@ pub(crate) struct Differences {
     locations: BTreeMap<Location, Difference>,
     /// Some locations were omitted.
     pub(crate) is_truncated: bool,
+    /// Counts each call of [`Self::add`], also at a known location.
+    pub(crate) add_count: u64,
 }
 
 impl Differences {
@@ -154,6 +156,7 @@ impl Differences {
         key: Option<Key>,
         example: impl FnOnce() -> Example,
     ) {
+        self.add_count += 1;
         if self.is_over_capacity_with(&location) {
             self.is_truncated = true;
             return;

@@ -107,11 +107,17 @@ pub(crate) fn baseline(noise: &Noise) -> String {
     parts.join("; ") + "."
 }
 
-/// As [`path_label`].
-pub(crate) fn noisy_path_label(one: &PathVerdict, all: &[PathVerdict]) -> String {
-    match one.schema.is_empty() || all.iter().all(|other| other.schema.is_empty() || other.schema == one.schema) {
-        true => printable(&one.path),
-        false => format!("{} in {}", printable(&one.path), printable(&one.schema)),
+/// What qualifies the count of a class.
+pub(crate) fn remark(class: Class, counts: &Counts) -> Option<String> {
+    match class {
+        Class::Equal if counts.unchecked > 0 => {
+            Some(format!("nothing was compared in {} of them", count(counts.unchecked)))
+        }
+        Class::Changed if counts.undecided > 0 => Some(format!("{} of them may be noise", count(counts.undecided))),
+        Class::OnlyNew if counts.only_new_failing > 0 => {
+            Some(format!("{} of them failed", count(counts.only_new_failing)))
+        }
+        _ => None,
     }
 }
 
@@ -178,20 +184,24 @@ pub(crate) fn header(about: &About) -> Vec<(&'static str, String)> {
     lines.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, printable(&value))).collect()
 }
 
-/// The path, with its schema if the report has several schemas.
-pub(crate) fn path_label(path: &PathDifference, all: &[PathDifference]) -> String {
-    match all.iter().all(|other| other.schema == path.schema) {
-        true => printable(&path.path),
-        false => format!("{} in {}", printable(&path.path), printable(&path.schema)),
+/// The path, with its schema if the report has others. A path of all results, such as their failure, has none.
+fn label<'a>(path: &str, schema: &str, mut schemas: impl Iterator<Item = &'a String>) -> String {
+    match schema.is_empty() || schemas.all(|other| other.is_empty() || other == schema) {
+        true => printable(path),
+        false => format!("{} in {}", printable(path), printable(schema)),
     }
 }
 
-/// As [`path_label`].
+pub(crate) fn path_label(one: &PathDifference, all: &[PathDifference]) -> String {
+    label(&one.path, &one.schema, all.iter().map(|other| &other.schema))
+}
+
+pub(crate) fn noisy_path_label(one: &PathVerdict, all: &[PathVerdict]) -> String {
+    label(&one.path, &one.schema, all.iter().map(|other| &other.schema))
+}
+
 pub(crate) fn distribution_label(one: &Distribution, all: &[Distribution]) -> String {
-    match all.iter().all(|other| other.schema == one.schema) {
-        true => printable(&one.path),
-        false => format!("{} in {}", printable(&one.path), printable(&one.schema)),
-    }
+    label(&one.path, &one.schema, all.iter().map(|other| &other.schema))
 }
 
 /// What happened to a job: its class, or the measure and value of its change.

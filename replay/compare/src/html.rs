@@ -3,10 +3,10 @@
 use std::fmt::{Result, Write};
 
 use crate::{
-    About, Class, Distribution, Example, JobExample, Measure, PathDifference, Summary, Verdict,
+    About, Class, Distribution, Example, JobDifference, Measure, PathDifference, Summary, Verdict,
     display::{
         baseline, change, count, counted, distance, distribution_label, header, noisy_path_changes, noisy_path_label,
-        not_compared, notes, number, path_label, printable, share, sides, warnings,
+        not_compared, notes, number, path_label, printable, remark, share, sides, warnings,
     },
     excerpt::parts,
     markup::escaped,
@@ -53,8 +53,8 @@ fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
     write_worst(out, summary)?;
     write_distributions(out, &summary.distributions)?;
     write_paths(out, summary)?;
-    write_jobs(out, "Newly fixed, with their old errors", &summary.examples.newly_fixed)?;
-    write_jobs(out, "Failed in both versions", &summary.examples.both_failed)?;
+    write_jobs(out, "Newly fixed, with their old errors", summary, Class::NewlyFixed)?;
+    write_jobs(out, "Failed in both versions", summary, Class::BothFailed)?;
     writeln!(out, "</main>\n</body>\n</html>")
 }
 
@@ -89,12 +89,8 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
     )?;
     for class in present() {
         let number = counts.of(class);
-        let examples = summary.examples_of(class);
-        let example_text = match (class, counts.unchecked) {
-            (Class::Equal, 1..) => format!("nothing was compared in {}", count(counts.unchecked)),
-            (Class::Changed, _) if counts.undecided > 0 => format!("{} of them may be noise", count(counts.undecided)),
-            _ => examples.iter().take(4).map(|(job, _)| job.to_string()).collect::<Vec<_>>().join(", "),
-        };
+        let examples = Vec::from_iter(summary.examples_of(class).take(4).map(|example| example.job.to_string()));
+        let example_text = remark(class, counts).unwrap_or_else(|| examples.join(", "));
         writeln!(
             out,
             "<tr><td class=\"name\"><span class=\"key {}\"></span>{}</td><td class=\"number\">{}</td><td class=\"number\">{}</td>\
@@ -221,12 +217,12 @@ fn write_distribution(out: &mut String, one: &Distribution, path: &str) -> Resul
     writeln!(out, "</dl>\n</article>")
 }
 
-fn write_jobs(out: &mut String, title: &str, examples: &[JobExample]) -> Result {
-    if examples.is_empty() {
+fn write_jobs(out: &mut String, title: &str, summary: &Summary, class: Class) -> Result {
+    if summary.counts.of(class) == 0 {
         return Ok(());
     }
     writeln!(out, "<h2>{title}</h2>\n<ul>")?;
-    for JobExample { job, failure, .. } in examples {
+    for JobDifference { job, failure, .. } in summary.examples_of(class) {
         let failure = escaped(failure.as_deref().unwrap_or_default());
         writeln!(out, "<li><span class=\"soft\">{job}</span> {failure}</li>")?;
     }

@@ -19,16 +19,7 @@ pub(crate) fn excerpt(Outcome { payload, layout, .. }: &Outcome) -> String {
         return shortened(&text, INPUT_LENGTH_MAX);
     }
     if let Ok(value) = json::read(payload) {
-        // Shorten the values as little as possible, but so that one long value does not hide the other fields.
-        let mut text = String::new();
-        for length in [INPUT_LENGTH_MAX - 3, 160, 80, 40, 16] {
-            text.clear();
-            write(&value, length, &mut text);
-            if text.chars().nth(INPUT_LENGTH_MAX).is_none() {
-                break;
-            }
-        }
-        return shortened(&text, INPUT_LENGTH_MAX);
+        return json_excerpt(&value);
     }
     match str::from_utf8(payload) {
         Ok(text) if !text.contains('\0') => shortened(text, INPUT_LENGTH_MAX),
@@ -38,6 +29,19 @@ pub(crate) fn excerpt(Outcome { payload, layout, .. }: &Outcome) -> String {
             format!("{}: {}{more}", counted(payload.len() as u64, "byte"), start.join(" "))
         }
     }
+}
+
+/// Shortens the values as little as possible, but so that one long value does not hide the other fields.
+pub(crate) fn json_excerpt(value: &Value<'_>) -> String {
+    let mut text = String::new();
+    for length in [INPUT_LENGTH_MAX - 3, 160, 80, 40, 16] {
+        text.clear();
+        write(value, length, &mut text);
+        if text.chars().nth(INPUT_LENGTH_MAX).is_none() {
+            break;
+        }
+    }
+    shortened(&text, INPUT_LENGTH_MAX)
 }
 
 /// Keeps `length` characters, and adds an ellipsis if there were more.

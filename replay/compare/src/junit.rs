@@ -130,8 +130,8 @@ fn class_case(summary: &Summary, class: Class) -> Case {
         _ => false,
     };
     let result = if is_failure {
-        let examples = summary.examples.of(class).iter().map(|example| {
-            let details = example.failure.clone().unwrap_or_else(|| example.paths.join(", "));
+        let examples = summary.examples_of(class).map(|example| {
+            let details = example.failure.as_deref().or(example.path.as_deref()).unwrap_or_default();
             format!("job {} {details}", example.job).trim_end().to_owned()
         });
         Result::Failed {

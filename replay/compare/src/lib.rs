@@ -40,6 +40,7 @@
 mod about;
 mod array;
 mod calls;
+mod change;
 mod class;
 mod comparison;
 mod content;
@@ -78,6 +79,7 @@ mod worst;
 
 pub use about::{About, StepReport};
 pub use calls::{Call, Calls};
+pub use change::{Argument, CallChange, Change, ChangedCall, Subject};
 pub use class::Class;
 pub use comparison::{Comparison, Error};
 pub use content::{CONTENT_SIZE_MAX, is_known_format};
@@ -93,10 +95,7 @@ pub use record::Jobs;
 pub use rules::{Rules, RulesError};
 pub use run_time::RunTime;
 pub use score::{Estimate, Loss, Pairs, Score, ScoreCheck, ScoreGroup, ScoreSettings, ScoredJob, Scores};
-pub use summary::{
-    Counts, Example, Examples, Extremes, JobExample, Noise, NoisyPath, PathDifference, RuleProblem, RuleWarning,
-    Summary,
-};
+pub use summary::{Counts, Example, Extremes, Noise, NoisyPath, PathDifference, RuleProblem, RuleWarning, Summary};
 pub use terminal::terminal;
 pub use verdict::{Decision, FAILURE_PATH, PathStatus, PathVerdict, Reason, ReasonKind, Verdict};
 pub use worst::{JobDifference, Measure};

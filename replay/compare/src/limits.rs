@@ -13,8 +13,9 @@ pub(crate) const PATH_SIZE_MAX: usize = 1024;
 pub(crate) const SUMMARY_PATH_COUNT_MAX: usize = 100;
 /// Maximum number of example jobs per class.
 pub(crate) const EXAMPLE_COUNT_MAX: usize = 10;
-/// Maximum number of paths listed for a changed job.
-pub(crate) const EXAMPLE_PATH_COUNT_MAX: usize = 5;
+/// Maximum number of changed calls that are listed for a job, and of arguments for a call.
+pub(crate) const CALL_COUNT_MAX: usize = 10;
+pub(crate) const ARGUMENT_COUNT_MAX: usize = 100;
 /// Maximum length of a displayed value, in characters.
 pub(crate) const EXCERPT_LENGTH_MAX: usize = 160;
 /// Maximum length of the excerpt of a job's input, in characters.

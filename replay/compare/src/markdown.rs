@@ -6,7 +6,8 @@ use crate::{
     About, Class, Summary,
     display::{
         baseline, change, count, counted, distance, distribution_label, findings, header, noisy_path_changes,
-        noisy_path_label, not_compared, number, path_label, printable, share, sides, sparkline, value, warnings,
+        noisy_path_label, not_compared, number, path_label, printable, remark, share, sides, sparkline, value,
+        warnings,
     },
     worst::selection,
 };
@@ -53,17 +54,11 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
     writeln!(out, "| class | jobs | share | example |\n|---|--:|--:|---|")?;
     for class in Class::ALL {
         let number = counts.of(class);
-        let example_text = match summary.examples_of(class).first() {
-            _ if class == Class::Changed && counts.undecided > 0 => {
-                format!("{} of them may be noise", count(counts.undecided))
-            }
-            Some((job, Some(failure))) => format!("{job}: {}", code(failure)),
-            Some((job, None)) => job.to_string(),
-            None if class == Class::Equal && counts.unchecked > 0 => {
-                format!("nothing was compared in {}", count(counts.unchecked))
-            }
-            None => String::new(),
-        };
+        let example = summary.examples_of(class).next().map(|example| match &example.failure {
+            Some(failure) => format!("{}: {}", example.job, code(failure)),
+            None => example.job.to_string(),
+        });
+        let example_text = remark(class, counts).or(example).unwrap_or_default();
         writeln!(out, "| {} | {} | {} | {example_text} |", class.label(), count(number), share(number, counts))?;
     }
     for (name, jobs) in not_compared(counts) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{display::counted, json::Value, limits::PATH_COUNT_MAX, payload::Field};
+use crate::{Change, Job, Subject, display::counted, json::Value, limits::PATH_COUNT_MAX, payload::Field};
 
 /// The neighbouring keys that must have been in order. By chance, that happens once in a thousand times at most.
 const PAIR_COUNT_MIN: u64 = 10;
@@ -17,6 +17,8 @@ pub(crate) struct Reordered {
     /// A hash of the old keys in their order.
     keys: u64,
     pair_count: u64,
+    /// It is no record, even if its keys never vary: it has probabilities, or its new order is the reverse of a long one.
+    is_like_ranking: bool,
 }
 
 /// Fields are sorted by name, but each number still points to its place in the payload.
@@ -38,24 +40,34 @@ impl Reordered {
             fields.sort_by_key(|field| position(field));
             fields
         });
+        let value = |(_, value): &&Field<'_>| if let Value::Number(it) = value { it.to_double() } else { None };
         let is_sorted = [&old, &new].map(|fields| {
-            let values =
-                fields.iter().map(|(_, value)| if let Value::Number(it) = value { it.to_double() } else { None });
+            let values = fields.iter().map(value);
             [values.clone().rev().is_sorted(), values.is_sorted()]
         });
         let keys = old.iter().fold(0, |hash, (name, _)| xxh3_64_with_seed(name.as_bytes(), hash));
-        (is_sorted[0] != [true; 2]).then_some(Self { is_sorted, keys, pair_count: old.len() as u64 - 1 })
+        let has_probabilities = old.iter().filter_map(value).all(|value| (0.0..=1.0).contains(&value));
+        let is_reversed = is_sorted[1] == [is_sorted[0][1], is_sorted[0][0]];
+        let is_like_ranking = (is_sorted[0][0] && has_probabilities) || (old.len() > 2 && is_reversed);
+        (is_sorted[0] != [true; 2]).then_some(Self {
+            is_sorted,
+            keys,
+            pair_count: old.len() as u64 - 1,
+            is_like_ranking,
+        })
     }
 }
 
 #[derive(Debug)]
 struct Tally {
-    /// By direction: whether all old objects are sorted, and how many new ones are not.
+    /// By direction: whether all old objects are sorted, and the jobs in which a new one is not.
     were_sorted: [bool; 2],
     unsorted_counts: [u64; 2],
+    last_unsorted: [Option<Job>; 2],
     first_keys: u64,
     /// A record whose fields happen to ascend, such as `min` and `max`, always has the same order.
     has_other_keys: bool,
+    are_like_rankings: bool,
     pair_count: u64,
 }
 
@@ -64,36 +76,46 @@ struct Tally {
 pub(crate) struct Rankings(BTreeMap<String, Tally>);
 
 impl Rankings {
-    pub(crate) fn add(&mut self, path: String, Reordered { is_sorted: [old, new], keys, pair_count }: Reordered) {
+    pub(crate) fn add(&mut self, job: Job, path: String, reordered: Reordered) {
+        let Reordered { is_sorted: [old, new], keys, pair_count, is_like_ranking } = reordered;
         let tally = self.0.entry(path).or_insert(Tally {
             were_sorted: [true; 2],
             unsorted_counts: [0; 2],
+            last_unsorted: [None; 2],
             first_keys: keys,
             has_other_keys: false,
+            are_like_rankings: true,
             pair_count: 0,
         });
         for direction in 0..2 {
             tally.were_sorted[direction] &= old[direction];
-            tally.unsorted_counts[direction] += u64::from(!new[direction]);
+            if !new[direction] && tally.last_unsorted[direction].replace(job) != Some(job) {
+                tally.unsorted_counts[direction] += 1;
+            }
         }
         tally.has_other_keys |= keys != tally.first_keys;
+        tally.are_like_rankings &= is_like_ranking;
         tally.pair_count += pair_count;
         if self.0.len() > PATH_COUNT_MAX {
             self.0.pop_last();
         }
     }
 
-    /// A sentence for each ranking that the new version has lost.
-    pub(crate) fn lost(&self) -> impl Iterator<Item = String> {
-        let rankings = self.0.iter().filter(|(_, tally)| tally.has_other_keys && tally.pair_count >= PAIR_COUNT_MIN);
-        rankings.filter_map(|(path, tally)| {
+    /// Each ranking that the new version has lost, with a sentence about it.
+    pub(crate) fn lost(&self) -> impl Iterator<Item = (Change, String)> {
+        let is_ranking =
+            |tally: &Tally| (tally.has_other_keys || tally.are_like_rankings) && tally.pair_count >= PAIR_COUNT_MIN;
+        self.0.iter().filter(move |(_, tally)| is_ranking(tally)).filter_map(|(path, tally)| {
             let direction = (0..2).find(|it| tally.were_sorted[*it] && tally.unsorted_counts[*it] > 0)?;
-            Some(format!(
+            let jobs = tally.unsorted_counts[direction];
+            let message = format!(
                 "the keys of {path} were sorted by {} value, and have another order in {}; if that does not matter, \
                  list the path under `unordered` in a rule",
                 ["descending", "ascending"][direction],
-                counted(tally.unsorted_counts[direction], "new object")
-            ))
+                counted(jobs, "job")
+            );
+            let subject = Subject::Order { path: path.clone() };
+            Some((Change { subject, jobs, is_certain: true, is_over_limit: false, needs_baseline: false }, message))
         })
     }
 }

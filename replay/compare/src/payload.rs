@@ -13,7 +13,7 @@ use base64::{
 };
 
 use crate::{
-    Job, Measure, Rules,
+    ChangedCall, Job, Measure, Rules,
     differences::{Change, Differences, Kinds, Location},
     excerpt::{excerpt, excerpts},
     json::{self, Value},
@@ -41,6 +41,7 @@ pub(crate) struct Compared {
     pub(crate) observations: Observations,
     /// By path.
     pub(crate) orders: Vec<(String, Reordered)>,
+    pub(crate) changed_calls: Vec<ChangedCall>,
     /// A recorded call was not compared, because the new run may make it without listing it.
     pub(crate) has_unlisted_calls: bool,
 }
@@ -69,6 +70,7 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], obser
         rescaled: walk.rescaled,
         is_confirmed: walk.is_confirmed,
         orders: walk.orders,
+        changed_calls: walk.changed_calls,
         has_unlisted_calls,
     }
 }
@@ -101,6 +103,7 @@ struct Walk<'r, 'v> {
     rescaled: Rescaled,
     is_confirmed: bool,
     orders: Vec<(String, Reordered)>,
+    changed_calls: Vec<ChangedCall>,
 }
 
 impl<'r, 'v> Walk<'r, 'v> {
@@ -119,6 +122,7 @@ impl<'r, 'v> Walk<'r, 'v> {
             rescaled: Rescaled::new(),
             is_confirmed: true,
             orders: Vec::new(),
+            changed_calls: Vec::new(),
         }
     }
 

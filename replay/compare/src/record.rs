@@ -9,7 +9,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Class, Job, JobDifference, Measure, PathStatus,
+    ChangedCall, Class, Job, JobDifference, Measure, PathStatus,
+    calls::split_path,
     differences::Change,
     noise::{Key, Statuses},
     payload::Compared,
@@ -25,6 +26,7 @@ pub(crate) struct Record<'a> {
     pub(crate) differences: Vec<AtPath<'a>>,
     /// Differences within the limit of a rule: path, measure and value.
     pub(crate) tolerated: Vec<(&'a str, Measure, f64)>,
+    calls: Cow<'a, [ChangedCall]>,
     /// The job differs in more paths than were recorded.
     is_truncated: bool,
     /// Some other value was compared and found equal.
@@ -91,6 +93,7 @@ impl<'a> Record<'a> {
             schema,
             differences: differences.collect(),
             tolerated: tolerated.collect(),
+            calls: Cow::from(&compared.changed_calls),
             is_truncated: compared.differences.is_truncated,
             is_confirmed: compared.is_confirmed,
             ..Self::default()
@@ -128,8 +131,11 @@ impl<'a> Record<'a> {
         let path = Some(found.path.to_owned());
         let measure = Some(measure);
         let changed_paths = self.changes().count() as u64;
+        // The other calls differ only by noise.
+        let targets: Vec<_> = self.changes().filter_map(|found| Some(split_path(found.path)?.0)).collect();
+        let calls = self.calls.iter().filter(|call| targets.contains(&&*call.target)).cloned().collect();
         let row = JobDifference::new(job, Class::Changed);
-        JobDifference { schema, path, measure, value, old, new, note, changed_paths, ..row }
+        JobDifference { schema, path, measure, value, old, new, note, changed_paths, calls, ..row }
     }
 
     /// The job with its largest difference.

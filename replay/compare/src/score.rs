@@ -130,10 +130,19 @@ impl Score {
         }
         let [lowest, highest] = self.range;
         let perfect = f64::from(!self.settings.lower_is_better);
+        // A job without a result of its own may have the largest loss.
+        let assumed_rate = self.assumed as f64 / (jobs + self.assumed).max(1) as f64;
+        let loss_with_assumed = loss_max + assumed_rate * (width(self.range) - loss_max);
         let doubt = if self.unjudged > 0 {
             // The scorer may have failed on exactly the bad results.
             let error = printable(self.errors.first().map_or("", String::as_str));
             format!("the scorer left {} unjudged, and every job needs a score ({error})", counted(self.unjudged, "job"))
+        } else if self.assumed > 0 && (jobs < JOB_COUNT_MIN || loss_with_assumed > margin) {
+            format!(
+                "the result of {} is unknown, because a step that is not run got other arguments; score those \
+                 instead, as in calls.TASK[0].ARGUMENT",
+                counted(self.assumed, "job")
+            )
         } else if jobs < JOB_COUNT_MIN {
             let remedy = match self.unlabelled {
                 0 => "replay more jobs".to_owned(),
@@ -180,6 +189,11 @@ impl Score {
     }
 }
 
+/// Equal scores show no range. It is then that of true and false.
+fn width([lowest, highest]: [f64; 2]) -> f64 {
+    if lowest < highest { highest - lowest } else { 1.0 }
+}
+
 impl Summary {
     /// Adds a score. If it has a requirement, that decides on the changed results.
     pub fn set_score(&mut self, score: Score) {
@@ -187,6 +201,9 @@ impl Summary {
         let score = Score { failed, ..score };
         if let Some((check, message)) = score.check() {
             self.verdict.cover_with_score(&self.counts, score.settings.covers_calls);
+            if score.settings.covers_calls || !self.changes.iter().any(|it| it.needs_baseline && it.subject.is_call()) {
+                self.verdict.accept(ReasonKind::BaselineNeeded);
+            }
             match check {
                 ScoreCheck::Met => {}
                 ScoreCheck::Worse => self.verdict.add(ReasonKind::ScoreWorse, message),
@@ -291,8 +308,7 @@ impl Scores {
         let Self { score, groups, inputs } = self;
         let pairs = score.jobs.iter().map(|(_, scores)| *scores);
         let range = [f64::min, f64::max].map(|end| pairs.clone().flatten().reduce(end).unwrap_or(0.0));
-        // Equal scores show no range. It is then that of true and false.
-        let width = if range[0] < range[1] { range[1] - range[0] } else { 1.0 };
+        let width = width(range);
         let groups = groups.into_iter().filter_map(|(value, pairs)| {
             Some(ScoreGroup { value, estimate: Estimate::of(pairs.iter().copied(), width)? })
         });

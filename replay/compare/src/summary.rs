@@ -4,7 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Class, Distribution, GroupFinding, Job, JobDifference, NewError, RunTime, Verdict, display::counted};
+use crate::{
+    Change, Class, Distribution, GroupFinding, Job, JobDifference, NewError, RunTime, Verdict, display::counted,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
@@ -17,8 +19,10 @@ pub struct Summary {
     pub paths_left_out: u64,
     /// There were over 1,000 paths, and the deepest were not counted.
     pub paths_are_cut: bool,
+    /// Every changed path, the most frequent first, and then the lost rankings. It is complete unless `paths_are_cut` is set.
+    #[serde(default)]
+    pub changes: Vec<Change>,
     pub noise: Noise,
-    pub examples: Examples,
     /// Rules that did not have the intended effect.
     #[serde(default)]
     pub rule_warnings: Vec<RuleWarning>,
@@ -29,6 +33,9 @@ pub struct Summary {
     /// At most 10 jobs with their change of a label or other content, which in `worst` any change of a number hides.
     #[serde(default)]
     pub changed_content: Vec<JobDifference>,
+    /// The first 10 jobs that failed in both versions.
+    #[serde(default)]
+    pub both_failed: Vec<JobDifference>,
     /// At most 100, sorted by the number of changed jobs, highest first.
     #[serde(default)]
     pub distributions: Vec<Distribution>,
@@ -181,16 +188,11 @@ impl Counts {
         if succeeded == 0 {
             return Some("no job succeeded in both versions, so nothing was compared".to_owned());
         }
-        self.is_mostly_unchecked().then(|| {
+        (2 * self.unchecked > succeeded).then(|| {
             let unchecked = self.unchecked;
             let jobs = counted(succeeded, "job");
             format!("nothing was compared in {unchecked} of {jobs}: every value is ignored by the rules or is noise")
         })
-    }
-
-    /// Whether rules or noise left nothing to compare in most of the jobs that succeeded in both versions.
-    pub fn is_mostly_unchecked(&self) -> bool {
-        2 * self.unchecked > self.both_succeeded()
     }
 
     /// `count` as a fraction of all jobs, from 0 to 1.
@@ -294,44 +296,6 @@ pub struct NoisyPath {
     pub new_extremes: Extremes,
 }
 
-/// The lowest jobs of each class, at most 10.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Examples {
-    #[serde(default)]
-    pub both_failed: Vec<JobExample>,
-    pub changed: Vec<JobExample>,
-    pub newly_failing: Vec<JobExample>,
-    pub newly_fixed: Vec<JobExample>,
-    pub missing: Vec<JobExample>,
-    pub only_new: Vec<JobExample>,
-}
-
-impl Examples {
-    /// Empty for equal jobs.
-    pub fn of(&self, class: Class) -> &[JobExample] {
-        match class {
-            Class::Equal => &[],
-            Class::BothFailed => &self.both_failed,
-            Class::Changed => &self.changed,
-            Class::NewlyFailing => &self.newly_failing,
-            Class::NewlyFixed => &self.newly_fixed,
-            Class::Missing => &self.missing,
-            Class::OnlyNew => &self.only_new,
-        }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JobExample {
-    pub job: Job,
-    /// The job's error. If it failed in both versions, that of the new one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failure: Option<String>,
-    /// Some of the paths that changed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub paths: Vec<String>,
-}
-
 impl Summary {
     /// The jobs that reports show, so that the caller can add their references, ids and inputs.
     pub fn shown_jobs(&mut self) -> impl Iterator<Item = &mut JobDifference> {
@@ -341,12 +305,9 @@ impl Summary {
             .chain(self.paths.iter_mut().filter_map(|path| path.worst.as_mut()))
     }
 
-    /// Jobs of a class with their errors: the worst if the class is ranked, otherwise the lowest.
-    pub(crate) fn examples_of(&self, class: Class) -> Vec<(Job, Option<&str>)> {
-        let worst = self.worst.iter().filter(|job| job.kind == class);
-        let worst: Vec<_> = worst.map(|job| (job.job, job.failure.as_deref())).collect();
-        let lowest = self.examples.of(class).iter().map(|example| (example.job, example.failure.as_deref()));
-        if worst.is_empty() { lowest.collect() } else { worst }
+    /// The worst jobs of a class.
+    pub fn examples_of(&self, class: Class) -> impl Iterator<Item = &JobDifference> {
+        self.worst.iter().chain(&self.both_failed).filter(move |job| job.kind == class)
     }
 
     /// All counts and rates by name, for conditions such as `changed_rate < 0.01`. Rates are 0 to 1.

@@ -6,7 +6,7 @@ use crate::{
     About, Class, Counts, Decision, JobDifference, PathStatus, Summary,
     display::{
         baseline, change, count, counted, distance, distribution_label, header, noisy_path_label, not_compared, notes,
-        number, path_label, printable, share, sparkline, value,
+        number, path_label, printable, remark, share, sparkline, value,
     },
     excerpt::excerpts_within,
     worst::selection,
@@ -77,17 +77,10 @@ fn classes(counts: &Counts, colour: bool) -> Vec<String> {
     for class in Class::ALL.into_iter().filter(|class| counts.of(*class) > 0) {
         let (mark, code) = style(class);
         let number = counts.of(class);
-        let remark = match (class, counts.unchecked, counts.only_new_failing) {
-            (Class::Equal, unchecked @ 1.., _) => format!("  nothing was compared in {} of them", count(unchecked)),
-            (Class::OnlyNew, _, failing @ 1..) => format!("  {} of them failed", count(failing)),
-            (Class::Changed, ..) if counts.undecided > 0 => {
-                format!("  {} of them may be noise", count(counts.undecided))
-            }
-            _ => String::new(),
-        };
+        let remark = remark(class, counts).unwrap_or_default();
         let mark = paint(&mark.to_string(), code, colour);
         let share = share(number, counts);
-        lines.push(format!("{mark} {:<14}{:>13} {share:>8}{remark}", class.label(), count(number)));
+        lines.push(format!("{mark} {:<14}{:>13} {share:>8}  {remark}", class.label(), count(number)));
     }
     lines.extend(
         not_compared(counts).map(|(name, jobs)| format!("  {name:<14}{:>13} {:>8}", count(jobs), share(jobs, counts))),
@@ -121,7 +114,7 @@ fn worst(summary: &Summary, colour: bool) -> Vec<String> {
     }
     if summary.counts.newly_failing == 0 && summary.counts.both_succeeded() == 0 && summary.counts.both_failed > 0 {
         title = "both failed, for example:";
-        let examples = summary.examples.both_failed.iter().take(FAILURE_COUNT_MAX);
+        let examples = summary.both_failed.iter().take(FAILURE_COUNT_MAX);
         let lines_of = examples.map(|example| format!("  {}  {}", example.job, value(example.failure.as_deref())));
         lines = lines_of.map(|line| truncate(&line, WIDTH)).collect();
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Counts,
-    calls::{describe, is_call_path},
+    Change, Counts,
+    calls::is_call_path,
     display::{count, counted},
     limits::{ERROR_RATE, SUMMARY_PATH_COUNT_MAX},
 };
@@ -100,6 +100,10 @@ pub enum ReasonKind {
     ChangedCalls,
     /// The keys of an object were a ranking, and are no longer.
     Reordered,
+    /// Results differ where the old version does not reproduce its own.
+    BaselineNeeded,
+    /// Most jobs that had succeeded now fail on the old version too.
+    Outage,
 }
 
 impl ReasonKind {
@@ -126,6 +130,8 @@ impl ReasonKind {
             | Self::Unjudged
             | Self::Incomplete
             | Self::UntestedGroups
+            | Self::BaselineNeeded
+            | Self::Outage
             | Self::ScoreUncertain => Decision::Inconclusive,
         }
     }
@@ -259,16 +265,26 @@ impl Verdict {
         reason.message = format!("{}: {}", reason.message, quoted.join("; "));
     }
 
-    /// Says how the calls have changed. `paths` has the number of jobs for each path.
-    pub(crate) fn add_calls(&mut self, counts: &Counts, paths: BTreeMap<String, u64>) {
-        let mut paths = Vec::from_iter(paths);
-        paths.sort_by_key(|(_, jobs)| std::cmp::Reverse(*jobs));
+    /// Says how the calls have changed, and where only a baseline can tell whether the new version is the cause.
+    pub(crate) fn add_changes(&mut self, counts: &Counts, changes: &[Change]) {
         let all = counted(counts.selected(), "job");
-        for (path, jobs) in paths.iter().take(REASON_COUNT_MAX) {
-            let change = describe(path).unwrap_or_default();
-            self.add(ReasonKind::ChangedCalls, format!("{} of {all} {change}", count(*jobs)));
+        let describe = |change: &Change| format!("{} of {all} {}", count(change.jobs), change.subject);
+        let (unreproduced, mut others): (Vec<_>, Vec<_>) = changes.iter().partition(|change| change.needs_baseline);
+        if let Some(first) = unreproduced.first() {
+            let message = format!(
+                "a baseline is needed: {}, where the live version does not reproduce its own results",
+                describe(first)
+            );
+            self.add(ReasonKind::BaselineNeeded, message);
+            if others.iter().all(|change| change.subject.is_call()) {
+                self.accept(ReasonKind::Changed);
+            }
         }
-        if let more @ 1.. = paths.len().saturating_sub(REASON_COUNT_MAX) {
+        others.retain(|change| change.is_certain && change.subject.is_call());
+        for change in others.iter().take(REASON_COUNT_MAX) {
+            self.add(ReasonKind::ChangedCalls, describe(change));
+        }
+        if let more @ 1.. = others.len().saturating_sub(REASON_COUNT_MAX) {
             self.add(ReasonKind::ChangedCalls, format!("calls differ in {}", counted(more as u64, "more path")));
         }
     }

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Class, Job, Outcome, excerpt::excerpt, input, limits::EXAMPLE_COUNT_MAX};
+use crate::{ChangedCall, Class, Job, Outcome, excerpt::excerpt, input, limits::EXAMPLE_COUNT_MAX};
 
 /// How a difference is measured. Of two measures, the greater one is ranked as worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,6 +70,9 @@ pub struct JobDifference {
     /// In a pipeline replay: the topic of the first step that had the recorded input and gave another output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diverged_at: Option<String>,
+    /// At most 10 of its changed, missing and extra calls.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<ChangedCall>,
 }
 
 impl JobDifference {
@@ -92,6 +95,7 @@ impl JobDifference {
             old_score: None,
             new_score: None,
             diverged_at: None,
+            calls: Vec::new(),
         }
     }
 

@@ -322,7 +322,7 @@ impl<'a> Release<'a> {
             if self.candidate.compared.iter().any(|diff| diff.has_run(topic)) {
                 continue;
             }
-            let mut findings = self.candidate.compared.iter().filter_map(|it| it.pipeline.as_deref());
+            let mut findings = self.candidate.compared.iter();
             let is_skipped = findings.any(|it| it.skipped_queues().any(|skipped| skipped == topic));
             // The sampled pipelines have not reached it, so it gets jobs of its own.
             let sample = match queue.not_run.is_none() && !is_skipped && sources.contains(topic) {

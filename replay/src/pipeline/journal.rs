@@ -102,7 +102,7 @@ fn write_failed(error: Error, topic: &str) -> Error {
 }
 
 /// A local copy of a journal, in a temporary file.
-pub(super) struct Trials {
+pub(crate) struct Trials {
     file: Mutex<File>,
     /// The position and size of each job's trial.
     spans: BTreeMap<Job, (u64, usize)>,
@@ -126,7 +126,7 @@ impl Trials {
     }
 
     /// In ascending order.
-    pub(super) fn jobs(&self) -> Vec<Job> {
+    pub(crate) fn jobs(&self) -> Vec<Job> {
         self.spans.keys().copied().collect()
     }
 

@@ -70,7 +70,7 @@ impl Trial {
             loaded.push(outcome);
         }
         let mut outcome = if self.has_one_final(run) { loaded.remove(0) } else { self.combine(run, loaded) };
-        let recorded = self.old.iter().flat_map(|old| &old.finals).find_map(|one| one.event.as_ref());
+        let recorded = self.successes().find_map(|one| one.event.as_ref());
         if let Some(old) = recorded.filter(|old| is_default_schema(&old.schema) && is_default_schema(&outcome.schema)) {
             outcome.schema.clone_from(&old.schema);
         }
@@ -82,20 +82,26 @@ impl Trial {
         Ok(Some(Outcome { run_us: run.run_us, calls, ..outcome }))
     }
 
+    /// The final results of the reference that are no failures, and then the recorded ones.
+    fn successes(&self) -> impl Iterator<Item = &Final> {
+        self.live.iter().chain(&self.old).flat_map(|run| &run.finals).filter(|one| one.failure.is_none())
+    }
+
     /// The first failure. A branch that fails in both versions must not hide the other branches, so it does not count.
     fn failure<'a>(&self, run: &'a Run) -> Option<&'a String> {
-        let has_success = self.old.iter().flat_map(|old| &old.finals).any(|one| one.failure.is_none());
-        let count = |run: &Option<Run>, edge: &str| {
+        let old = self.reference();
+        let has_success = old.iter().flat_map(|old| &old.finals).any(|one| one.failure.is_none());
+        let count = |run: Option<&Run>, edge: &str| {
             run.iter().flat_map(|run| &run.finals).filter(|one| one.edge == edge && one.failure.is_some()).count()
         };
-        let is_known = |edge: &str| has_success && (1..=count(&self.old, edge)).contains(&count(&self.new, edge));
+        let is_known = |edge: &str| has_success && (1..=count(old, edge)).contains(&count(self.new.as_ref(), edge));
         run.finals.iter().find(|one| one.failure.is_some() && !is_known(&one.edge))?.failure.as_ref()
     }
 
     /// Whether all successful runs end as `run` does, in one place.
     fn has_one_final(&self, run: &Run) -> bool {
         let [own] = &run.finals[..] else { return false };
-        let mut runs = [&self.old, &self.new, &self.baseline].into_iter().flatten();
+        let mut runs = [&self.old, &self.live, &self.new, &self.baseline].into_iter().flatten();
         runs.all(|run| matches!(&run.finals[..], [one] if one.edge == own.edge) || self.failure(run).is_some())
     }
 
@@ -106,7 +112,7 @@ impl Trial {
         for (one, outcome) in run.finals.iter().zip(loaded) {
             let name = if one.edge.is_empty() { "source" } else { one.edge.as_str() };
             fields.entry(name.to_owned()).or_default().push(json_text(&outcome));
-            let old = self.old.iter().flat_map(|old| &old.finals).find(|old| old.edge == one.edge);
+            let old = self.successes().find(|old| old.edge == one.edge);
             if old.is_some_and(|old| one.failure.is_none() && old.format() != one.format()) {
                 fields.entry(format!("{name} (schema)")).or_default().push(json!(one.format()).to_string());
             }

@@ -239,6 +239,23 @@ impl Plan {
         Ok(missing)
     }
 
+    /// The operator and version on which the replay runs a queue.
+    pub(crate) fn runs_on(&self, topic: &str) -> Option<(&str, &str)> {
+        match self.steps.get(topic)? {
+            Action::Run { operator, version, .. } => Some((operator.as_str(), version.as_str())),
+            Action::Recorded { .. } => None,
+        }
+    }
+
+    /// The queues that run on another version than the recorded one.
+    pub(crate) fn changed_queues(&self) -> Vec<&str> {
+        let is_changed = |topic: &&str| {
+            let recorded = self.shape.queues.get(*topic).map(|queue| queue.version.as_str());
+            self.runs_on(topic).is_some_and(|(_, version)| Some(version) != recorded)
+        };
+        self.steps.keys().map(String::as_str).filter(is_changed).collect()
+    }
+
     /// The shape, in which each queue says whether it is run.
     pub(super) fn traced_shape(&self) -> Shape {
         let mut shape = self.shape.clone();

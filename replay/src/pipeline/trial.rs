@@ -51,6 +51,12 @@ pub(super) struct Trial {
     pub not_run: Vec<String>,
     #[prost(message, repeated, tag = "15")]
     pub claims: Vec<Claim>,
+    /// A fresh run of the live version, if the recorded one cannot stand for it.
+    #[prost(message, optional, tag = "16")]
+    pub live: Option<Run>,
+    /// The queue in which the new run failed, on an input that an old version's recorded step produced.
+    #[prost(string, optional, tag = "17")]
+    pub stale_at: Option<String>,
 }
 
 /// The end of one run through the pipeline.
@@ -107,6 +113,8 @@ impl Trial {
         let targets = Targets::new(plan, &case.recorded, new);
         trial.not_run = targets.not_run.iter().copied().map(str::to_owned).collect();
         trial.claims = claims(&case.recorded, new);
+        // Only a new version of an app also replaces the steps that are not run.
+        trial.stale_at = failure_on_recorded_input(new).filter(|_| !plan.app.is_empty());
         let new = Tree::new(plan, new);
         trial.ran = ran.into_iter().map(str::to_owned).collect();
         trial.new = Some(new.run(&targets, |step| step.has_run));
@@ -133,6 +141,11 @@ impl Trial {
         self.unjudged.as_deref().filter(|_| self.new.is_none())
     }
 
+    /// The run that the new one is compared with. `None` for an imported case.
+    pub(super) fn reference(&self) -> Option<&Run> {
+        self.live.as_ref().or(self.old.as_ref())
+    }
+
     pub(super) fn job(&self) -> Job {
         Job { partition: self.partition, offset: self.offset }
     }
@@ -140,6 +153,20 @@ impl Trial {
     pub(super) fn expected(&self) -> Option<serde_json::Value> {
         serde_json::from_str(self.expected_json.as_ref()?).ok()
     }
+}
+
+/// The queue of the first step that failed, if all that failed had their input from a step that was not run.
+fn failure_on_recorded_input(Trace { steps, .. }: &Trace) -> Option<String> {
+    let is_recorded = |step: &Step| !step.has_run && step.result.is_some();
+    let members = steps.iter().filter(|step| matches!(step.via, Via::Member(_)) && is_recorded(step));
+    let joins: HashSet<_> = members.map(|step| step.parent).collect();
+    let has_recorded_input = |step: &Step| {
+        step.parent.is_some_and(|parent| is_recorded(&steps[parent]))
+            || (step.members.is_some() && joins.contains(&step.parent))
+    };
+    let mut failed = steps.iter().filter(|step| step.has_run && step.result.iter().any(|it| it.job_error().is_some()));
+    let first = failed.clone().next()?;
+    failed.all(has_recorded_input).then(|| first.input.topic.to_string())
 }
 
 fn cause_of(step: &Step) -> Option<&wire::Cause> {

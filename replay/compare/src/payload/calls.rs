@@ -5,10 +5,11 @@ use std::mem::take;
 
 use super::Walk;
 use crate::{
-    Call, Calls, Rules,
+    Call, Calls, ChangedCall, Rules,
     calls::{DIGEST_PATH, EXTRA_PATH, MISSING_PATH, prefix, schema},
     differences::{Kinds, Location},
-    input, json,
+    json,
+    limits::CALL_COUNT_MAX,
     parsed::Parsed,
     path::{self, OPTIONS_FIELD, Step},
     rules::{NO_RULE, Rule},
@@ -37,9 +38,13 @@ impl<'r> Walk<'r, '_> {
                 continue;
             }
             for pair in self.pairs(rule, &old, &new) {
+                let add_count = self.found.add_count;
                 match pair {
                     (Some(call), None) if is_unlisted(call) => has_unlisted = true,
                     pair => self.call(rule, target, pair),
+                }
+                if self.found.add_count > add_count && self.changed_calls.len() < CALL_COUNT_MAX {
+                    self.changed_calls.push(ChangedCall::new(target, pair));
                 }
             }
         }
@@ -115,7 +120,7 @@ impl<'r> Walk<'r, '_> {
                 if old.arguments.failure.is_none() && new.arguments.failure.is_none() {
                     walk.outcomes(arguments, rule.is_some());
                 } else if old.digest != new.digest {
-                    walk.metadata(DIGEST_PATH, false, &shown(old), &shown(new));
+                    walk.metadata(DIGEST_PATH, false, &old.excerpt(), &new.excerpt());
                 }
             }
             _ => walk.unpaired(pair),
@@ -140,15 +145,8 @@ impl<'r> Walk<'r, '_> {
         let key = self.observer.as_mut().map(|observer| observer.add_metadata(path, one, other));
         let location = Location::metadata(&path::below(&self.prefix, path), &self.schema);
         let job = self.job;
-        let example = || Example { job, old: old.map(shown), new: new.map(shown), note: None };
+        let example = || Example { job, old: old.map(Call::excerpt), new: new.map(Call::excerpt), note: None };
         self.found.add(location, Kinds::STRUCTURE.into(), key, example);
-    }
-}
-
-fn shown(call: &Call) -> String {
-    match &call.arguments.failure {
-        Some(reason) => format!("sha256:{} ({reason})", call.digest),
-        None => input::excerpt(&call.arguments),
     }
 }
 

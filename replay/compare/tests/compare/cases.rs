@@ -1,5 +1,7 @@
 //! Table-driven tests of equality under each kind of rule.
 
+use arqon_compare::Class;
+
 use super::*;
 
 /// Rules, old payload, new payload, verdict.
@@ -143,11 +145,11 @@ fn jobs_are_classified_by_their_outcomes() {
     ] {
         assert_eq!(figures[name], expected, "{name}");
     }
-    let examples = &summary.examples;
-    assert_eq!((examples.changed[0].job, &*examples.changed[0].paths[0]), (job(1), "$"));
-    assert_eq!(examples.newly_failing[0].failure.as_deref(), Some("out of memory"));
-    assert_eq!(examples.newly_fixed[0].failure.as_deref(), Some("no such order"));
-    assert_eq!(examples.only_new[0].job, job(7));
+    let example = |class| summary.examples_of(class).next().unwrap();
+    assert_eq!((example(Class::Changed).job, example(Class::Changed).path.as_deref()), (job(1), Some("$")));
+    assert_eq!(example(Class::NewlyFailing).failure.as_deref(), Some("out of memory"));
+    assert_eq!(example(Class::NewlyFixed).failure.as_deref(), Some("no such order"));
+    assert!(example(Class::BothFailed).failure.is_some());
 }
 
 #[test]

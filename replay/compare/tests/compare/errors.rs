@@ -55,7 +55,7 @@ fn unjudged_jobs_prevent_a_pass_even_with_a_score() {
         comparison.put_unjudged(job(offset), reason);
     }
     (0..4).for_each(|offset| comparison.put_new(job(offset), &succeeded("1")).unwrap());
-    (0..4).for_each(|offset| comparison.put_old(job(offset), &succeeded("1")).unwrap());
+    (0..4).for_each(|offset| _ = comparison.put_old(job(offset), &succeeded("1")).unwrap());
     let mut summary = comparison.finish().unwrap();
     summary.verdict.cover_with_score(&summary.counts, false);
     assert_eq!(summary.verdict.to_string(), "verdict inconclusive: 3 of 4 jobs are unjudged: b (2 jobs); a (1 job)");

@@ -28,7 +28,7 @@ fn replayed(numbers: &[u64], input: impl Fn(u64) -> String, wrong: &Outcome, has
             comparison.put_baseline(job(number), result(number, 2)).unwrap();
         }
     }
-    numbers.iter().for_each(|&number| comparison.put_old(job(number), result(number, 0)).unwrap());
+    numbers.iter().for_each(|&number| _ = comparison.put_old(job(number), result(number, 0)).unwrap());
     comparison.finish().unwrap()
 }
 

@@ -4,6 +4,7 @@
 mod arrays;
 mod calibration;
 mod cases;
+mod changes;
 mod coverage;
 mod errors;
 mod groups;
@@ -40,7 +41,7 @@ fn compared(rules: &str, jobs: &[(Option<Outcome>, Option<Outcome>, Option<Outco
         baseline.iter().for_each(|baseline| comparison.put_baseline(job, baseline).unwrap());
     }
     for (job, (old, ..)) in jobs() {
-        old.iter().for_each(|old| comparison.put_old(job, old).unwrap());
+        old.iter().for_each(|old| _ = comparison.put_old(job, old).unwrap());
     }
     comparison.finish().unwrap()
 }

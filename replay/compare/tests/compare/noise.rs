@@ -189,7 +189,7 @@ fn skipped_and_unreadable_jobs_are_never_equal() {
     (0..2).for_each(|offset| comparison.put_new(job(offset), &result(1)).unwrap());
     comparison.put_unreadable(job(0));
     comparison.add_skipped(2);
-    (0..2).for_each(|offset| comparison.put_old(job(offset), &result(1)).unwrap());
+    (0..2).for_each(|offset| _ = comparison.put_old(job(offset), &result(1)).unwrap());
     let summary = comparison.finish().unwrap();
     assert_eq!(kinds(&summary), [ReasonKind::Skipped, ReasonKind::Unreadable]);
     assert!(summary.figures().contains(&("equal_rate", 0.25)));

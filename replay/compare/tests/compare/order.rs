@@ -28,7 +28,7 @@ fn summary(jobs: &[(Job, Outcomes)], orders: [&[usize]; 3]) -> String {
     }
     for index in orders[2] {
         let (job, (old, ..)) = &jobs[*index];
-        old.iter().for_each(|old| comparison.put_old(*job, old).unwrap());
+        old.iter().for_each(|old| _ = comparison.put_old(*job, old).unwrap());
     }
     serde_json::to_string(&comparison.finish().unwrap()).unwrap()
 }

@@ -111,3 +111,12 @@ fn every_report_shows_the_score_and_escapes_job_data() {
         );
     }
 }
+
+#[test]
+fn a_job_with_an_assumed_result_counts_as_the_largest_loss() {
+    for (assumed, expected) in [(10, ScoreCheck::Met), (100, ScoreCheck::Unproven)] {
+        let mut score = scored(Some(0.1), false, &[(400, [1.0, 1.0])]);
+        score.assumed = assumed;
+        assert_eq!(score.check().unwrap().0, expected);
+    }
+}

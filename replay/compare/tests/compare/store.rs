@@ -63,7 +63,7 @@ fn a_full_disk_returns_an_error() {
         let mut comparison = Comparison::with_file(Rules::default(), Disk { file: Cursor::default(), free_size });
         let mut put = || {
             (0..6).try_for_each(|number| comparison.put_new(job(number), &payload(number)))?;
-            (0..6).try_for_each(|number| comparison.put_old(job(number), &payload(number / 2)))
+            (0..6).try_for_each(|number| comparison.put_old(job(number), &payload(number / 2)).map(drop))
         };
         match put() {
             Err(Error::File(error)) => assert_eq!(error.kind(), io::ErrorKind::StorageFull),

@@ -1,0 +1,221 @@
+//! Reads the results of a queue's replay, and the original ones. Several groups may process the same jobs, each with
+//! its own results.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use arqon_admin::{CLOCK_SKEW_MS, Error};
+use arqon_compare::{Job, Outcome};
+use arqon_proto::wire::{self, Cause, OperatorStatus, ReplayPhase};
+use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, From};
+
+use super::{Producer, Reference, Tally};
+use crate::inputs::Inputs;
+use crate::{Replay, calls, contents, publish_times, skipped_jobs};
+
+/// The most operator IDs that a warning lists.
+const ID_COUNT_MAX: usize = 5;
+
+/// Adds the results of the replay and of its `baseline`, and then the original ones.
+pub(super) async fn read(
+    client: &Client,
+    baseline: Option<&Replay>,
+    known: &[OperatorStatus],
+    tally: &mut Tally<'_>,
+) -> Result<(), Error> {
+    let replay = tally.replay;
+    tally.found.times_ms = publish_times(client, &replay.spec).await?;
+    let topic = client.describe_topic(&replay.spec.source).await?;
+    let mut originals =
+        Originals { client, replay, topic, first_ms: tally.found.times_ms[0], operators: BTreeSet::new() };
+    originals.choose(known, tally).await?;
+    let (jobs, operators) = read_replayed(client, replay, |job, outcome| tally.put_new(job, outcome)).await?;
+    if operators.len() > 1 {
+        let (name, ids) = (replay.operator(), Vec::from_iter(operators.iter().take(ID_COUNT_MAX)));
+        let warning =
+            format!("{name} matches several operators, such as {ids:?}; select one with --operator ID@VERSION");
+        tally.found.warnings.push(warning);
+    }
+    if let Some(baseline) = baseline {
+        read_replayed(client, baseline, |job, outcome| tally.put_baseline(job, outcome, baseline)).await?;
+        tally.put_inputs(Inputs::new(client, &replay.spec.source, None), jobs.keys().copied().collect()).await?;
+        if !baseline.has_ended() {
+            tally.found.warnings.push(format!(
+                "the baseline is not done yet, so noise may be reported as a change; it needs workers of {} that \
+                 accept replays",
+                baseline.operator()
+            ));
+        }
+    }
+    // Only the Spine knows which jobs a filter, sample or limit selected, but it reports how many.
+    if !replay.selects_all_jobs() && replay.state.phase() == ReplayPhase::Done {
+        tally.comparison.add_missing(replay.completion().0.saturating_sub(jobs.len() as u64));
+    }
+    originals.add(jobs, &operators, tally).await?;
+    let skipped = skipped_jobs(client, replay).await?;
+    tally.comparison.add_skipped(skipped.count);
+    tally.found.warnings.extend(skipped.reason.clone());
+    tally.found.skipped_reason = skipped.reason;
+    Ok(())
+}
+
+/// The jobs that have a new result, and whether their original one has been found.
+type Replayed = HashMap<Job, bool>;
+
+/// Calls `put` with the first result of each job. Also returns the IDs of the operators that produced the results.
+async fn read_replayed(
+    client: &Client,
+    replay: &Replay,
+    mut put: impl FnMut(Job, Option<Outcome>) -> Result<(), Error>,
+) -> Result<(Replayed, BTreeSet<String>), Error> {
+    let id = replay.id();
+    let mut jobs = Replayed::new();
+    let mut operators = BTreeSet::new();
+    let mut results = results_since(client, &replay.spec.results, Some(replay.state.created_ms)).await?;
+    while let Some(event) = results.next().await? {
+        if let Some(cause) = event.cause.as_deref().filter(|cause| cause.replay_id == id)
+            && jobs.insert(job_of(cause), false).is_none()
+        {
+            insert_name(&mut operators, &cause.operator_id);
+            put(job_of(cause), outcome_of(client, &event).await?)?;
+        }
+    }
+    Ok((jobs, operators))
+}
+
+/// The original results of a replay's jobs. If a job has several, the first counts.
+struct Originals<'a> {
+    client: &'a Client,
+    replay: &'a Replay,
+    topic: wire::TopicDescription,
+    /// When the replay's first job was published.
+    first_ms: Option<u64>,
+    /// The IDs of the operators whose results count, regardless of their group.
+    operators: BTreeSet<String>,
+}
+
+impl Originals<'_> {
+    /// Selects the group in the options, if any. Otherwise selects the operators of the replay's type or ID and the
+    /// first group they worked in, or all groups if none of those operators produced a result.
+    async fn choose(&mut self, known: &[OperatorStatus], tally: &mut Tally<'_>) -> Result<(), Error> {
+        let spec = &self.replay.spec;
+        let named = tally.options.group.as_ref();
+        if named.is_none() {
+            let known = known.iter().filter_map(|operator| operator.registration.as_ref());
+            let same_type = known.filter(|it| it.operator_type == spec.operator_type).map(|it| it.operator_id.clone());
+            self.operators = same_type.chain(spec.matches_id.then(|| spec.operator_type.clone())).collect();
+        }
+        let groups = &mut tally.found.groups;
+        let mut results = results_since(self.client, &self.topic.results_topic, self.first_ms).await?;
+        while let Some(event) = results.next().await? {
+            let Some(cause) = self.cause_of(&event) else { continue };
+            let matches = named == Some(&cause.group) || self.operators.contains(&cause.operator_id);
+            if matches {
+                groups.clear();
+            }
+            insert_name(groups, &cause.group);
+            if matches {
+                return Ok(());
+            }
+        }
+        let groups = Vec::from_iter(&*groups);
+        if let Some(named) = named {
+            let message = format!("--group {named:?} has no results for these jobs; groups that do: {groups:?}");
+            return Err(Error::invalid_argument(message));
+        }
+        if groups.len() > 1 {
+            let ambiguous =
+                format!("the groups {groups:?} all have results for these jobs; choose the original ones with --group");
+            // Differences between the groups would be taken for noise, and another group's failures would hide new ones.
+            if tally.plan.has_baseline || tally.is_for_promotion {
+                return Err(Error::invalid_argument(ambiguous));
+            }
+            tally.found.warnings.push(format!("{ambiguous} (by default, the first result of each job is used)"));
+        }
+        Ok(())
+    }
+
+    /// Adds the original results of the jobs that were replayed, or should have been. `replayers` are the IDs of the
+    /// operators that replayed them.
+    async fn add(&self, mut jobs: Replayed, replayers: &BTreeSet<String>, tally: &mut Tally<'_>) -> Result<(), Error> {
+        let Replay { spec, .. } = self.replay;
+        let put = |tally: &mut Tally<'_>, job, id: &str, version: &str, recorded| {
+            let is_own = version == spec.version && (replayers.contains(id) || self.operators.contains(id));
+            let producers = vec![Producer { topic: &spec.source, id, version, is_own }];
+            let ran = std::slice::from_ref(&spec.source);
+            tally.put_reference(job, &Reference { recorded, producers, ran, ..Reference::default() })
+        };
+        let selects_all_jobs = self.replay.selects_all_jobs();
+        let is_unrestricted = self.replay.is_unrestricted();
+        let all_count = spec.ranges.iter().map(|range| range.end - range.first).sum();
+        let mut remaining: u64 = if is_unrestricted { all_count } else { jobs.len() as u64 };
+        let mut ended = HashSet::new();
+        // By the ID and version of the operator that produced their original result.
+        let mut missing = BTreeMap::<_, Vec<Job>>::new();
+        let mut missing_jobs = HashSet::new();
+        let mut results = results_since(self.client, &self.topic.results_topic, self.first_ms).await?;
+        while remaining > 0
+            && let Some(event) = results.next().await?
+        {
+            let Some(cause) = self.cause_of(&event) else { continue };
+            let Cause { operator_id: id, operator_version: version, .. } = cause;
+            let job = job_of(cause);
+            let counts = tally.found.groups.contains(&cause.group) || self.operators.contains(id);
+            // Such a result says nothing about any version.
+            let is_ended = matches!(event.outcome(), arqon_sdk::Outcome::Cancelled | arqon_sdk::Outcome::Expired);
+            match jobs.get_mut(&job) {
+                Some(is_found @ false) if counts && !is_ended => {
+                    *is_found = true;
+                    remaining -= 1;
+                    put(tally, job, id, version, outcome_of(self.client, &event).await?)?;
+                }
+                None if is_unrestricted && is_ended => _ = ended.insert(job),
+                None if selects_all_jobs && counts && missing_jobs.insert(job) => {
+                    missing.entry((id.clone(), version.clone())).or_default().push(job);
+                }
+                _ => {}
+            }
+        }
+        // A job that one group finished may expire for another group much later, so the missing jobs are only known now.
+        for ((id, version), jobs) in missing {
+            for job in jobs.into_iter().filter(|job| !ended.contains(job)) {
+                put(tally, job, &id, &version, Some(Outcome::default()))?;
+            }
+        }
+        tally.warn(ended.len(), "had been cancelled or had expired, and did not count");
+        Ok(())
+    }
+
+    /// `None` unless the event is an original result of a job in the replay's ranges.
+    fn cause_of<'e>(&self, event: &'e Event) -> Option<&'e Cause> {
+        let cause = event.cause.as_deref()?;
+        let mut ranges = self.replay.spec.ranges.iter().filter(|range| range.partition == cause.partition);
+        let is_original = cause.replay_id.is_empty()
+            && self.topic.is_named_by(&cause.topic, &cause.topic_id)
+            && ranges.any(|range| (range.first..range.end).contains(&cause.offset));
+        is_original.then_some(cause)
+    }
+}
+
+/// Reads up to the topic's current end.
+async fn results_since(client: &Client, topic: &str, time_ms: Option<u64>) -> Result<Consumer, Error> {
+    let from = time_ms.map_or(From::Earliest, |time_ms| From::Time(time_ms.saturating_sub(CLOCK_SKEW_MS)));
+    let options = ConsumerOptions { from, stop_at_end: true, ..Default::default() };
+    Ok(client.consumer(topic, options).await?.with_payload_references())
+}
+
+/// `None` if the result is unreadable.
+async fn outcome_of(client: &Client, result: &Event) -> Result<Option<Outcome>, Error> {
+    let calls = calls::of_result(client, result).await?;
+    Ok(contents::load(client, result).await?.map(|loaded| Outcome { calls, ..loaded }))
+}
+
+fn job_of(cause: &Cause) -> Job {
+    Job { partition: cause.partition, offset: cause.offset }
+}
+
+/// Adds a name unless it is empty.
+fn insert_name(names: &mut BTreeSet<String>, name: &str) {
+    if !name.is_empty() && !names.contains(name) {
+        names.insert(name.to_owned());
+    }
+}
