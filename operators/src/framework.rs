@@ -19,7 +19,7 @@ pub use arqon_sdk::executor::{Backoff, failed_result, job_id};
 use batch::BatchHandler;
 pub use batch::{BatchJob, BatchOperator, BatchResults, Batching};
 pub use metrics::{JobEnd, Metrics};
-pub use operator::{AttemptError, JobError, Operator, result_id};
+pub use operator::{AttemptError, JobError, Operator, replay_refusal, result_id};
 pub use options::{DRAIN_MAX, PARALLELISM_MAX, RunOptions, check_registration};
 pub use reporter::JobReporter;
 use rig::RigHandler;

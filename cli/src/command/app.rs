@@ -22,7 +22,7 @@ pub enum AppCommand {
     /// Replay recent jobs on a version, compare, run its canary and promote it
     #[command(after_help = "Examples:\n  arqon app release search@2\n  \
         arqon app release search@2 --junit release.xml\n\n\
-        Start the version's workers with `--replays also` first. Running the command again continues the\n\
+        Start the version's workers first. Running the command again continues the\n\
         release. It exits with 0 if the version is live, with 3 if it has failed, and otherwise with 1.")]
     Release(Box<release::ReleaseArgs>),
     /// Replay past jobs of all its queues on a version, and wait for them

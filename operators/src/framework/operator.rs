@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use arqon_proto::provenance::REPLAY_REFUSED_HEADER;
 use arqon_sdk::{Event, Job, NewEvent, Replay, Replays};
 
 use super::failed_result;
@@ -91,6 +92,12 @@ pub trait Operator: Send + Sync + 'static {
     fn failed(&self, job: &Event, message: &str) -> NewEvent {
         failed_result(job, message)
     }
+}
+
+/// The result of a replayed job that is not run, because of its side effects. A pipeline replay then uses the recorded one.
+#[must_use]
+pub fn replay_refusal(job: &Event, reason: &str) -> NewEvent {
+    failed_result(job, reason).outcome(arqon_sdk::Outcome::Failed).header(REPLAY_REFUSED_HEADER, "unsafe")
 }
 
 /// A job failure, either permanent or retryable.

@@ -351,15 +351,6 @@ impl<W: Worker> ShimOperator<W> {
             tracing::warn!(reason, "the worker is unavailable; leasing is paused until it recovers");
         }
     }
-
-    fn check_effects(&self, replay: &Replay) -> Result<(), JobError> {
-        if self.replay_safe || replay.effects {
-            return Ok(());
-        }
-        let reason = "the worker may have external side effects, which this replay does not allow; set replay_safe = \
-         true in the shim's configuration if it has none, or use `arqon replay start --allow-effects`";
-        Err(JobError::failed(reason))
-    }
 }
 
 impl<W: Worker> Operator for ShimOperator<W> {
@@ -371,13 +362,17 @@ impl<W: Worker> Operator for ShimOperator<W> {
         self.replays
     }
 
-    /// `check_effects` decides, and its error names the configuration key.
+    /// `dispatch` decides, and its error names the configuration key.
     fn replay_safe(&self) -> bool {
         true
     }
 
     async fn dispatch(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<NewEvent, AttemptError> {
-        replay.map_or(Ok(()), |replay| self.check_effects(replay))?;
+        if !self.replay_safe && replay.is_some_and(|replay| !replay.effects) {
+            let reason = "the worker may have external side effects, which this replay does not allow; set replay_safe = \
+                          true in the shim's configuration if it has none, or use `arqon replay start --allow-effects`";
+            return Ok(crate::replay_refusal(job, reason));
+        }
         self.forward(job, attempt, replay).await
     }
 

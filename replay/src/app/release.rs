@@ -13,15 +13,13 @@ use tokio::time::{Instant, sleep};
 
 use super::Change;
 use super::replays::delete_superseded;
-use super::sample::{self, Sample, Sampler};
+use super::sample::{SampleSettings, Sampler};
 use super::status::{describe, has_workers, record, require_known, served_queues, version_in};
 use crate::candidate::Candidate;
 use crate::pipeline::Plan;
 use crate::{Blocked, CanaryOptions, Diff, PromoteError, PromoteOptions, gate, safety};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the workers of a version may take to opt in to replays, after they have registered.
-const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How a version is released.
 #[derive(Clone, Debug)]
@@ -175,8 +173,7 @@ impl<'a> Release<'a> {
     }
 
     /// Runs the checks that need no replay, and plans a replay from each queue at which pipelines start.
-    async fn prepare(&mut self) -> Result<(Sampler<'a>, Vec<String>, Vec<Plan>), Stop> {
-        self.candidate.find_results().await?;
+    async fn prepare(&mut self) -> Result<(Sampler<'a>, Vec<Plan>), Stop> {
         let Candidate { app, version, .. } = &self.candidate;
         self.check_phase(app, self.settings.retry)?;
         if let Some(other) = version_in(app, AppPhase::Canary).filter(|it| it.version != *version) {
@@ -193,20 +190,30 @@ impl<'a> Release<'a> {
         }
         require_known(&queues, &self.settings.recorded)?;
         require_known(&queues, &Vec::from_iter(self.settings.promotion.queue_checks.keys().cloned()))?;
-        let sources = self.candidate.queues.iter().filter(|it| it.has_results).map(|it| it.topic.clone());
-        let sources = Vec::from_iter(sources);
-        self.is_upgrade |= !sources.is_empty();
+        let promotion = &self.settings.promotion;
+        let settings = SampleSettings {
+            size: self.settings.sample,
+            baseline: self.settings.baseline,
+            recorded: self.settings.recorded.clone(),
+            removed: promotion.remove.clone(),
+            own: promotion.queue_checks.keys().cloned().collect(),
+            min_jobs: promotion.check.min_jobs.unwrap_or(1),
+            starts_over: self.settings.retry,
+        };
+        let mut sampler =
+            Sampler::new(self.connect, app, version, &self.candidate.operators, settings, self.progress).await?;
+        let plans = Box::pin(sampler.plan()).await?;
+        for queue in &mut self.candidate.queues {
+            queue.has_results = sampler.tasks.get(&queue.topic).is_some_and(|task| task.has_jobs);
+        }
+        self.is_upgrade |= !plans.is_empty();
         self.check_declarations()?;
         self.candidate.check_workers(&mut self.connect.control().await?, &self.first_step()).await?;
-        let sampler = Sampler::new(self.connect, &self.candidate, &self.settings).await?;
-        let mut plans = Vec::new();
-        for source in &sources {
-            if let Sample::Planned(plan) = sampler.plan(source, true).await? {
-                self.require_workers(&plan).await?;
-                plans.push(*plan);
-            }
+        if let Some(missing) = sampler.missing_workers(&plans).await?.first() {
+            let next = format!("start the workers with `--replays also`, and run `{}`", self.settings.command);
+            return Err(Stop::new(missing, next));
         }
-        Ok((sampler, sources, plans))
+        Ok((sampler, plans))
     }
 
     fn check_declarations(&self) -> Result<(), Stop> {
@@ -247,21 +254,6 @@ impl<'a> Release<'a> {
         ))
     }
 
-    async fn require_workers(&self, plan: &Plan) -> Result<(), Stop> {
-        let deadline = Instant::now() + WORKER_TIMEOUT;
-        loop {
-            let missing = plan.missing_workers(self.connect).await?;
-            let Some((problem, _)) = missing.first().and_then(|sentence| sentence.split_once(';')) else {
-                return Ok(());
-            };
-            if Instant::now() >= deadline {
-                let next = format!("start the workers with `--replays also`, and run `{}`", self.settings.command);
-                return Err(Stop::new(problem, next));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
     /// The canary if there is one to run, and otherwise the promotion. Without the checks, which need replays.
     fn first_step(&self) -> PromoteOptions {
         let PromoteOptions { canary, queues, remove, replaces, drain, .. } = self.settings.promotion.clone();
@@ -280,7 +272,7 @@ impl<'a> Release<'a> {
     /// # Errors
     /// The release would stop before its replays.
     pub async fn plan(&mut self) -> Result<Vec<String>, Stop> {
-        let (_, _, plans) = Box::pin(self.prepare()).await?;
+        let (_, plans) = Box::pin(self.prepare()).await?;
         let mut lines = Vec::new();
         for plan in &plans {
             lines.push(format!("replay {} of {}", counted(plan.shape.job_count, "job"), plan.shape.source));
@@ -309,53 +301,21 @@ impl<'a> Release<'a> {
     /// # Errors
     /// A comparison does not pass, there are too few results, or a check before the replays fails.
     pub async fn evaluate(&mut self) -> Result<(), Stop> {
-        let (sampler, sources, plans) = Box::pin(self.prepare()).await?;
+        let (sampler, plans) = Box::pin(self.prepare()).await?;
         let mut control = self.connect.control().await?;
         delete_superseded(&mut control, &self.candidate.app, self.progress).await?;
-        sample::delete_obsolete(&mut control, &self.candidate, self.settings.retry, self.progress).await?;
-        for plan in &plans {
-            Box::pin(self.replay(plan)).await?;
+        for (replay, _) in Box::pin(sampler.run(plans)).await? {
+            // The warnings are in the report.
+            self.candidate.compare(&mut control, &replay, &self.settings.promotion, &|_| {}).await?;
         }
+        let has_run = |topic: &&String| self.candidate.compared.iter().any(|diff| diff.has_run(topic));
+        self.unevaluated = sampler.tasks.keys().filter(|topic| !has_run(topic)).cloned().collect();
         self.candidate.decide(&mut control, &self.settings.promotion, self.progress).await?;
-        self.require_passes()?;
-        for (topic, queue) in &sampler.queues {
-            if self.candidate.compared.iter().any(|diff| diff.has_run(topic)) {
-                continue;
-            }
-            let mut findings = self.candidate.compared.iter();
-            let is_skipped = findings.any(|it| it.skipped_queues().any(|skipped| skipped == topic));
-            // The sampled pipelines have not reached it, so it gets jobs of its own.
-            let sample = match queue.not_run.is_none() && !is_skipped && sources.contains(topic) {
-                true => sampler.plan(topic, false).await?,
-                false => Sample::NothingToRun,
-            };
-            match sample {
-                Sample::Planned(plan) if plan.runs_on(topic).is_some() => {
-                    self.require_workers(&plan).await?;
-                    Box::pin(self.replay(&plan)).await?;
-                }
-                Sample::Empty if !self.settings.allow_unevaluated => {
-                    let reason =
-                        format!("the live version has too few results: it has finished no recent job of {topic}");
-                    let remedy = self.remedy(&format!("recorded = [{:?}]", topic.trim_end_matches(".jobs")));
-                    return Err(Stop::new(reason, format!("let it run some jobs or {remedy}")));
-                }
-                _ => self.unevaluated.push(topic.clone()),
-            }
-        }
         self.require_passes()?;
         if self.candidate.compared.is_empty() && self.is_upgrade && !self.settings.allow_unevaluated {
             return Err(self.nothing_evaluated());
         }
         Ok(())
-    }
-
-    async fn replay(&mut self, plan: &Plan) -> Result<(), Error> {
-        let options = &self.settings.promotion;
-        let min_jobs = options.check_of(&plan.shape.source).min_jobs.unwrap_or(1);
-        let (done, _) = sample::run(self.connect, plan, min_jobs, self.progress).await?;
-        // The warnings are in the report.
-        self.candidate.compare(&mut self.connect.control().await?, &done, options, &|_| {}).await
     }
 
     fn require_passes(&self) -> Result<(), Stop> {

@@ -113,7 +113,6 @@ async fn replay_pipelines(
             operators: Vec::new(),
             recorded: options.recorded.clone(),
             baseline: options.baseline,
-            only_app: None,
         };
         let one = PipelineOptions { selection, steps, from: options.from, ..Default::default() };
         plans.push(one.plan(connect).await.map_err(|error| error.at(format!("--pipeline {task}")))?);

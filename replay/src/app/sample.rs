@@ -1,202 +1,275 @@
-//! The recent jobs on which a release replays a version, and the replays that it continues.
+//! Plans the replays of a release: one for each queue at which pipelines start, with only the queues that they reach.
+
+mod running;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use arqon_admin::{Connector, Control, Error, Progress, ProgressFn, counted};
-use arqon_proto::wire::{AppPhase, ReplayChange, ReplayPhase};
-use tokio::time::sleep;
+use arqon_admin::{Connector, Error, ProgressFn};
+use arqon_proto::wire::{AppPhase, AppStatus, ErrorCode, OperatorRegistration, OperatorStatus, Promotion};
+use arqon_sdk::Client;
+use tokio::time::{Instant, sleep};
 
-use super::ReleaseSettings;
-use super::release::POLL_INTERVAL;
-use super::status::{has_workers, record, served_queues, version_in};
+use super::status::{record, served_queues, version_in};
 use crate::calls::sha256;
-use crate::candidate::Candidate;
-use crate::pipeline::{self, NOT_REPLAY_SAFE, Plan, PlanOptions, Queue, Selection, Shape};
-use crate::{Replay, safety, until_done};
+use crate::live::LiveVersions;
+use crate::pipeline::{Action, MissingWorker, NotRun, Operator, Picker, Plan, Queue, Shape, Step, Workers};
+use crate::safety::{is_unsafe, running, undeclared};
 
-/// How far back the jobs are sought, in multiples of the sample.
-const SEARCH_FACTORS: [u64; 3] = [1, 10, 100];
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the workers of a version may take to opt in to replays, after they have registered.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Every plan has this many of the added tasks. A replay that reaches any other queue outside its plan is repeated.
+const ADDED_COUNT_MAX: usize = 8;
 
-/// What a queue offers to a release.
-pub(super) enum Sample {
-    /// The live version has finished none of its recent jobs.
-    Empty,
-    /// Its jobs reach no step that may run.
-    NothingToRun,
-    Planned(Box<Plan>),
+/// What a release replays.
+#[derive(Clone, Debug, Default)]
+pub struct SampleSettings {
+    /// The most pipelines that start at one queue, besides a few for each step that they seldom reach.
+    pub size: u64,
+    pub baseline: bool,
+    /// The queues that are not run although they may be.
+    pub recorded: Vec<String>,
+    /// The queues whose tasks the version no longer has.
+    pub removed: Vec<String>,
+    /// The queues with their own checks. They get a replay even if their jobs are steps.
+    pub own: Vec<String>,
+    /// An earlier replay with fewer jobs is not continued, if there are more now.
+    pub min_jobs: u64,
+    /// Discards the version's earlier replays.
+    pub starts_over: bool,
 }
 
-/// Plans the replays of one release.
-pub(super) struct Sampler<'a> {
+/// A queue of the new version.
+#[derive(Clone, Debug)]
+pub struct Task {
+    pub not_run: Option<NotRun>,
+    /// The version adds it, renames it or newly declares it safe.
+    pub is_new: bool,
+    /// Workers of the live version can replay it. Known after [`Sampler::plan`].
+    pub live_runs: bool,
+    /// A sampled pipeline has reached it when it was recorded. Known after [`Sampler::plan`].
+    pub has_jobs: bool,
+    operator_type: String,
+}
+
+/// Plans and runs the replays of one release.
+pub struct Sampler<'a> {
     connect: &'a dyn Connector,
-    size: u64,
-    /// Empty before the first release.
-    live: String,
-    options: PlanOptions,
-    workers: String,
-    /// All queues of the new version.
-    pub queues: BTreeMap<String, Queue>,
+    progress: ProgressFn<'a>,
+    client: Client,
+    app: AppStatus,
+    version: String,
+    settings: SampleSettings,
+    operators: Vec<OperatorStatus>,
+    pub tasks: BTreeMap<String, Task>,
+    /// Those of both versions and of the sample, each with the operator that the new version replaces.
+    queues: BTreeMap<String, Queue>,
 }
 
 impl<'a> Sampler<'a> {
-    pub(super) async fn new(
+    /// # Errors
+    /// The version has no worker, or a queue cannot be described.
+    pub async fn new(
         connect: &'a dyn Connector,
-        candidate: &Candidate,
-        settings: &ReleaseSettings,
+        app: &AppStatus,
+        version: &str,
+        operators: &[OperatorStatus],
+        settings: SampleSettings,
+        progress: ProgressFn<'a>,
     ) -> Result<Self, Error> {
-        let Candidate { app, version, .. } = candidate;
-        let mut queues = BTreeMap::new();
-        for queue in served_queues(app, version)? {
-            queues.extend(Shape::describe(connect, &queue.topic, None).await?.queues);
-        }
-        for (topic, queue) in &mut queues {
-            let unsafe_reason = candidate.is_unsafe(topic).then_some(NOT_REPLAY_SAFE);
-            let reason = unsafe_reason.or_else(|| settings.recorded.contains(topic).then_some("listed as recorded"));
-            queue.not_run = queue.not_run.take().or(reason.map(str::to_owned));
-        }
-        let options = PlanOptions {
-            app: Some((app.name.clone(), version.clone())),
-            baseline: settings.baseline,
-            only_app: Some(settings.promotion.remove.clone()),
-            ..PlanOptions::default()
+        let mut sampler = Self {
+            connect,
+            progress,
+            client: connect.client().await?,
+            app: app.clone(),
+            version: version.to_owned(),
+            settings,
+            operators: operators.to_vec(),
+            tasks: BTreeMap::new(),
+            queues: BTreeMap::new(),
         };
-        let live = version_in(app, AppPhase::Live).map(|live| live.version.clone()).unwrap_or_default();
-        Ok(Self { connect, size: settings.sample, live, options, workers: workers_of(candidate), queues })
+        for served in served_queues(app, version)? {
+            let topic = served.topic;
+            let mut queue = sampler.describe(&topic).await?;
+            let is_declared_unsafe = sampler.workers(&topic, &served.operator_type, version).any(is_unsafe);
+            let is_listed = sampler.settings.recorded.contains(&topic);
+            queue.not_run = queue.not_run.or(is_declared_unsafe.then_some(NotRun::NotReplaySafe));
+            queue.not_run = queue.not_run.or(is_listed.then_some(NotRun::Listed));
+            let is_new = !sampler.live().is_empty() && (queue.version.is_empty() || sampler.was_unsafe(&topic, &queue));
+            let not_run = queue.not_run.clone();
+            let task = Task { not_run, is_new, live_runs: false, has_jobs: false, operator_type: served.operator_type };
+            sampler.tasks.insert(topic.clone(), task);
+            sampler.queues.insert(topic, queue);
+        }
+        Ok(sampler)
     }
 
-    /// Selects recent jobs of `source`. With `skips_steps`, only those that start a pipeline.
-    pub(super) async fn plan(&self, source: &str, skips_steps: bool) -> Result<Sample, Error> {
-        let all = Selection {
-            source: source.to_owned(),
-            limit_jobs: Some(self.size),
-            finished_on: Some(self.live.clone()),
-            skips_steps,
-            ..Selection::default()
-        };
-        let all = all.within(&self.connect.client().await?, None, None).await?;
-        let mut shape = Shape { source: source.to_owned(), queues: self.queues.clone(), ..Shape::default() };
-        shape.queues.retain(|topic, queue| topic == source || queue.not_run.is_some());
-        let mut found = None;
-        for factor in SEARCH_FACTORS {
-            let selection = Selection { ranges: newest(&all.ranges, self.size.saturating_mul(factor)), ..all.clone() };
-            let is_whole = selection.ranges == all.ranges;
-            found = shape.clone().try_survey(self.connect, &selection).await?.map(|shape| (shape, selection));
-            if is_whole || found.as_ref().is_some_and(|(shape, _)| 10 * shape.job_count >= 9 * self.size) {
-                break;
+    /// Empty before the first release.
+    fn live(&self) -> &str {
+        version_in(&self.app, AppPhase::Live).map_or("", |live| &live.version)
+    }
+
+    fn live_queues(&self) -> &[Promotion] {
+        version_in(&self.app, AppPhase::Live).map_or(&[], |live| &live.queues)
+    }
+
+    /// The running workers of a version on one queue.
+    fn workers(&self, topic: &str, name: &str, version: &str) -> impl Iterator<Item = &OperatorRegistration> {
+        running(&self.operators).filter(move |it| {
+            let is_own = it.app == self.app.name && it.app_queues.iter().any(|queue| queue.topic == topic);
+            it.version == version && (is_own || (it.app.is_empty() && it.is_named(name)))
+        })
+    }
+
+    /// Whether the replaced version has said that its task has side effects.
+    fn was_unsafe(&self, topic: &str, queue: &Queue) -> bool {
+        self.workers(topic, &queue.operator, &queue.version).any(is_unsafe)
+            || self.live_queues().iter().any(|it| it.topic == topic && it.replay_unsafe)
+    }
+
+    /// Whether the replaced version may run jobs again, if it has workers.
+    fn may_rerun(&self, topic: &str, queue: &Queue) -> bool {
+        !queue.version.is_empty()
+            && queue.version != self.version
+            && !self.was_unsafe(topic, queue)
+            && undeclared(self.workers(topic, &queue.operator, &queue.version)).is_empty()
+    }
+
+    /// The queue with its live version. The new version may call one that does not exist, or that only it may use.
+    async fn describe(&self, topic: &str) -> Result<Queue, Error> {
+        let mut queue = match self.client.describe_topic(topic).await {
+            Err(error) if matches!(error.code(), Some(ErrorCode::TargetNotFound | ErrorCode::AuthorizationDenied)) => {
+                Queue::default()
             }
-        }
-        let Some((shape, selection)) = found else { return Ok(Sample::Empty) };
-        if !shape.queues.iter().any(|(topic, queue)| queue.not_run.is_none() && self.queues.contains_key(topic)) {
-            return Ok(Sample::NothingToRun);
-        }
-        let plan = Plan::new(self.connect, shape, Some(selection), &self.options).await?;
-        Ok(Sample::Planned(Box::new(Plan { workers: self.workers.clone(), ..plan })))
-    }
-}
-
-/// The last `count` offsets, from all partitions alike. What a short one lacks is taken from the others.
-fn newest(ranges: &[(u32, u64, u64)], mut count: u64) -> Vec<(u32, u64, u64)> {
-    let mut newest = ranges.to_vec();
-    let mut by_length = Vec::from_iter(&mut newest);
-    by_length.sort_by_key(|(_, first, end)| std::cmp::Reverse(end.saturating_sub(*first)));
-    while let Some((_, first, end)) = by_length.pop() {
-        let length = end.saturating_sub(*first).min(count.div_ceil(by_length.len() as u64 + 1));
-        *first = (*first).max(*end - length);
-        count -= length;
-    }
-    newest
-}
-
-/// Identifies the processes that run the candidate. A restarted one may have other code or settings.
-fn workers_of(candidate: &Candidate) -> String {
-    let own = safety::running(&candidate.operators);
-    let own = own.filter(|it| it.app == candidate.app.name && it.version == candidate.version);
-    let instances = BTreeSet::from_iter(own.map(|it| format!("{}/{}\n", it.operator_id, it.instance)));
-    sha256(String::from_iter(instances).as_bytes())
-}
-
-/// Deletes the replays of releases whose workers are gone or have changed, and with `starts_over` those of the candidate.
-pub(super) async fn delete_obsolete(
-    control: &mut Control,
-    candidate: &Candidate,
-    starts_over: bool,
-    progress: ProgressFn<'_>,
-) -> Result<(), Error> {
-    let workers = workers_of(candidate);
-    for replay in Replay::list(control, progress).await? {
-        let Some(plan) = replay.plan().filter(|plan| !plan.workers.is_empty()) else { continue };
-        let Some((_, version)) = plan.app.split_once('@').filter(|(app, _)| *app == candidate.app.name) else {
-            continue;
+            described => Queue::of(&described?),
         };
-        let known = candidate.app.versions.iter().find(|it| record(it).version == version);
-        let is_obsolete = known.is_none_or(|known| match record(known).phase() {
-            AppPhase::Live | AppPhase::Canary => false,
-            _ if version == candidate.version => starts_over || plan.workers != workers,
-            _ => !has_workers(known),
-        });
-        if is_obsolete {
-            Replay::change(control, &replay.spec.name, ReplayChange::Delete, progress).await?;
+        if let Some(promoted) = self.live_queues().iter().find(|it| it.topic == topic) {
+            queue.operator.clone_from(&promoted.operator_type);
+            self.live().clone_into(&mut queue.version);
         }
+        Ok(queue)
     }
-    Ok(())
-}
 
-/// Runs the plan, or continues the replay that an earlier run of the release has started for it.
-pub(super) async fn run(
-    connect: &dyn Connector,
-    plan: &Plan,
-    min_jobs: u64,
-    progress: ProgressFn<'_>,
-) -> Result<(Replay, Plan), Error> {
-    let settings = |plan: &Plan| {
-        let selection = plan.selection.clone().map(|it| (it.source, it.limit_jobs, it.finished_on, it.skips_steps));
-        (plan.app.clone(), selection, plan.has_baseline, plan.lines())
-    };
-    let mut control = connect.control().await?;
-    let is_same =
-        |known: &Plan| settings(known) == settings(plan) && known.shape.job_count >= min_jobs.min(plan.shape.job_count);
-    let (replay, plan) = loop {
-        let known = Replay::list(&mut control, progress).await?;
-        let known = known.into_iter().filter(|it| it.state.phase() != ReplayPhase::Cancelled);
-        let same = known.filter_map(|replay| replay.plan().filter(is_same).map(|plan| (replay, plan)));
-        if let Some(found) = same.max_by_key(|(replay, _)| replay.state.number) {
-            break found;
+    /// Chooses the sample, and changes nothing. Without plans, no retained job reaches a task that may run.
+    ///
+    /// # Errors
+    /// A queue or its results cannot be read.
+    pub async fn plan(&mut self) -> Result<Vec<Plan>, Error> {
+        let own = self.queues.clone();
+        let rolled_back = self.app.versions.iter().map(record).filter(|it| it.rolled_back).map(|it| it.version.clone());
+        let never_live = Vec::from_iter(rolled_back.chain([self.version.clone()]));
+        // Without a live version of the task, only the results of an earlier one are a reference.
+        let is_relevant = |step: &Step| {
+            let is_earlier = step.result.as_ref().is_some_and(|result| match result.operator_version() {
+                Some(version) => never_live.iter().all(|it| it != version),
+                None => result.outcome().is_success(),
+            });
+            own.get(&*step.input.topic).is_some_and(|it| it.not_run.is_none() && (is_earlier || !it.version.is_empty()))
+        };
+        let size = self.settings.size as usize;
+        let picker = Box::pin(Picker::pick(self.client.clone(), &own, &self.settings.own, size, &is_relevant)).await?;
+        if picker.picked.is_empty() {
+            return Ok(Vec::new());
         }
-        match pipeline::start(connect, plan, "", 0, &|_| {}).await {
-            // Another run of the release has taken the name.
-            Err(error) if error.code() == "ALREADY_EXISTS" => sleep(POLL_INTERVAL).await,
-            started => break (started?, plan.clone()),
+        let reached = BTreeSet::from_iter(picker.picked.values().flat_map(|picked| picked.queues.iter().cloned()));
+        let mut workers = Workers::list(self.connect).await?;
+        let promoted = LiveVersions::list(&mut workers.control).await?;
+        for topic in BTreeSet::from_iter(own.keys().chain(&reached).chain(&self.settings.removed).cloned()) {
+            let mut queue = match own.get(&topic) {
+                Some(queue) => queue.clone(),
+                None => self.describe(&topic).await?,
+            };
+            if queue.version.is_empty() {
+                // The new version's declaration counts, and not that of the recorded one.
+                let mut recorded = Queue::default();
+                picker.set_operator(&topic, &mut recorded, &self.operators);
+                queue.version = promoted.of(&topic, &recorded.operator).map_or(recorded.version, str::to_owned);
+                queue.operator = recorded.operator;
+            }
+            if !own.contains_key(&topic) && self.was_unsafe(&topic, &queue) {
+                queue.not_run.get_or_insert(NotRun::NotReplaySafe);
+            }
+            let is_replaced = own.contains_key(&topic) || self.settings.removed.contains(&topic);
+            if is_replaced
+                && queue.not_run.is_none()
+                && !never_live.contains(&queue.version)
+                && self.may_rerun(&topic, &queue)
+            {
+                let old = (topic.clone(), Operator::new(&queue.operator, &queue.version));
+                queue.can_rerun = workers.missing([old]).await?.is_empty();
+            }
+            if let Some(task) = self.tasks.get_mut(&topic) {
+                task.live_runs = queue.can_rerun;
+                task.has_jobs = reached.contains(&topic);
+            }
+            self.queues.insert(topic, queue);
         }
-    };
-    let name = &replay.spec.name;
-    let jobs = counted(plan.shape.job_count, "job");
-    let state = if replay.has_ended() { "has already replayed" } else { "replays" };
-    progress(Progress::Notice(format!("{name} {state} {jobs} of {}", plan.shape.source)));
-    let report = async {
+        let added = self.tasks.keys().filter(|topic| own[*topic].version.is_empty() && !reached.contains(*topic));
+        let added = Vec::from_iter(added.take(ADDED_COUNT_MAX));
+        let digest = self.workers_digest();
+        let mut plans = Vec::new();
+        for (source, picked) in &picker.picked {
+            let (selection, job_count) = picker.selection(source);
+            let mut plan = Plan {
+                shape: Shape { source: source.clone(), job_count, ..Shape::default() },
+                selection: Some(selection),
+                app: format!("{}@{}", self.app.name, self.version),
+                has_baseline: self.settings.baseline,
+                workers: digest.clone(),
+                live: Some(self.live().to_owned()),
+                ..Plan::default()
+            };
+            for topic in picked.queues.iter().chain(added.iter().copied()) {
+                self.add_step(&mut plan, topic).await?;
+            }
+            plans.push(plan);
+        }
+        Ok(plans)
+    }
+
+    async fn add_step(&self, plan: &mut Plan, topic: &str) -> Result<(), Error> {
+        let queue = match self.queues.get(topic) {
+            Some(queue) => queue.clone(),
+            None => self.describe(topic).await?,
+        };
+        let action = match (queue.not_run.clone(), self.tasks.get(topic)) {
+            (Some(reason), _) => Action::Recorded { reason },
+            (None, Some(task)) => Action::Run {
+                operator: task.operator_type.clone(),
+                version: self.version.clone(),
+                baseline: (self.settings.baseline && self.may_rerun(topic, &queue)).then(|| queue.version.clone()),
+            },
+            (None, None) => {
+                plan.removed.extend(self.settings.removed.iter().find(|removed| *removed == topic).cloned());
+                Action::Recorded { reason: NotRun::NotInVersion }
+            }
+        };
+        plan.steps.insert(topic.to_owned(), action);
+        plan.shape.queues.insert(topic.to_owned(), queue);
+        Ok(())
+    }
+
+    /// The workers that the plans need and lack, after a short wait: the new version's, and those of a baseline.
+    ///
+    /// # Errors
+    /// The cluster is unreachable.
+    pub async fn missing_workers(&self, plans: &[Plan]) -> Result<Vec<MissingWorker>, Error> {
+        let deadline = Instant::now() + WORKER_TIMEOUT;
+        let runs = BTreeSet::from_iter(plans.iter().flat_map(Plan::runs));
         loop {
-            sleep(PROGRESS_INTERVAL).await;
-            if let Ok(now) = Replay::describe(&mut control, name).await {
-                progress(Progress::Notice(format!("{name}: {} of {jobs} done", now.completion().0)));
+            let missing = Workers::list(self.connect).await?.missing(runs.clone()).await?;
+            if missing.is_empty() || Instant::now() >= deadline {
+                return Ok(missing);
             }
+            sleep(RETRY_DELAY).await;
         }
-    };
-    let mut done = tokio::select! {
-        done = until_done(connect, std::slice::from_ref(&replay), progress) => done?,
-        never = report => never,
-    };
-    Ok((done.pop().unwrap_or(replay), plan))
-}
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_partitions_make_up_for_short_ones() {
-        let ranges = [(0, 0, 250), (1, 7, 8), (2, 1, 150)];
-        assert_eq!(newest(&ranges, 400), ranges);
-        assert_eq!(newest(&ranges, 201), [(0, 150, 250), (1, 7, 8), (2, 50, 150)]);
+    /// Identifies the processes that run the new version. A restarted one may have other code or settings.
+    fn workers_digest(&self) -> String {
+        let own = running(&self.operators).filter(|it| it.app == self.app.name && it.version == self.version);
+        let instances = BTreeSet::from_iter(own.map(|it| format!("{}/{}\n", it.operator_id, it.instance)));
+        sha256(String::from_iter(instances).as_bytes())
     }
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::artifacts::Artifacts;
 use super::format::Header;
 use super::writer::Writer;
-use crate::pipeline::{Case, Selection, Shape, history};
+use crate::pipeline::{Case, NotRun, Selection, Shape, history};
 use crate::{Expected, ids_of};
 
 /// The most omitted jobs that are reported one by one.
@@ -107,7 +107,7 @@ fn mark_recorded(shape: &mut Shape, name: &str) -> Result<(), Error> {
     let mut is_known = false;
     for (topic, queue) in &mut shape.queues {
         if topic == name || topic.strip_suffix(".jobs") == Some(name) || queue.operator == name {
-            queue.not_run.get_or_insert_with(|| "named with --recorded".to_owned());
+            queue.not_run.get_or_insert(NotRun::Named);
             is_known = true;
         }
     }

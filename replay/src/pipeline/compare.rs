@@ -37,7 +37,9 @@ pub(crate) async fn read_trials(client: &Client, tally: &mut Tally<'_>) -> Resul
         tally.put_reference(job, &reference_of(client, plan, &trial).await?)?;
     }
     if replay.state.phase() == ReplayPhase::Done {
-        tally.comparison.add_missing(plan.shape.job_count.saturating_sub(trials.jobs().len() as u64));
+        // The oldest jobs of a release's sample may have expired before they ran.
+        let job_count = if plan.live.is_some() { replay.completion().0 } else { plan.shape.job_count };
+        tally.comparison.add_missing(job_count.saturating_sub(trials.jobs().len() as u64));
     }
     Ok(trials)
 }

@@ -20,7 +20,7 @@ use super::plan::Side;
 use super::runner::{OpenCase, Runner};
 use super::trial::Trial;
 use super::walk::walk;
-use super::{Case, Cases, Plan, Step, history};
+use super::{Case, Cases, Plan, Step, Trace, history};
 use crate::Replay;
 use crate::wait::watch;
 
@@ -145,13 +145,38 @@ async fn run_cases(
 
 async fn run_case(open: OpenCase<'_>, mut case: Case) -> Result<Trial, Error> {
     case.copy_arguments(&open.runner.client).await?;
+    let Runner { plan, edges, .. } = open.runner;
     let new = walk(&open, &case.recorded, Side::New).await?;
-    let baseline = match open.runner.plan.has_baseline && new.unjudged.is_none() {
-        true => Some(walk(&open, &case.recorded, Side::Baseline).await?),
-        false => None,
-    };
-    let edited_edges = open.runner.edges.edited_since(&case.recorded, &open.runner.plan.shape);
-    Ok(Trial { edited_edges, ..Trial::new(&open.runner.plan, &case, &new, baseline.as_ref()) })
+    let mut trial = Trial::new(plan, &case, &new, None, None);
+    let needs_live = plan.live.is_some() && trial.needs_live_run(plan, &case.recorded);
+    let mut unplanned = unplanned_queue(plan, &new);
+    let mut old = [None, None];
+    for (trace, is_needed) in old.iter_mut().zip([needs_live, plan.has_baseline && new.unjudged.is_none()]) {
+        if is_needed {
+            let again = walk(&open, &case.recorded, Side::Old).await?;
+            unplanned = unplanned.or(unplanned_queue(plan, &again));
+            *trace = Some(again).filter(|again| plan.live.is_none() || is_live_run(plan, again));
+        }
+    }
+    if let [live, baseline] = &old
+        && (live.is_some() || baseline.is_some())
+    {
+        trial = Trial::new(plan, &case, &new, live.as_ref(), baseline.as_ref());
+    }
+    Ok(Trial { edited_edges: edges.edited_since(&case.recorded, &plan.shape), unplanned, ..trial })
+}
+
+/// Whether the trace shows what the live version does. A step that it could not run has a recorded result, which counts
+/// only if it is its own.
+fn is_live_run(plan: &Plan, trace: &Trace) -> bool {
+    trace.unjudged.is_none()
+        && trace.steps.iter().any(|step| step.has_run)
+        && trace.steps.iter().all(|step| step.has_run || plan.is_old_result(step))
+}
+
+fn unplanned_queue(plan: &Plan, trace: &Trace) -> Option<String> {
+    let topics = trace.steps.iter().filter(|_| trace.unjudged.is_some()).map(|step| &*step.input.topic);
+    topics.filter(|topic| !plan.steps.contains_key(*topic)).map(str::to_owned).next()
 }
 
 /// The right to drive a replay.

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use self::backlog::Backlog;
 use super::plan::Operator;
-use crate::{Replay, waiting_reason};
+use crate::Replay;
 
 /// How often a leader is asked whether it still has the open jobs, and the delay after an error.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -140,16 +140,16 @@ impl Feeder {
         }
     }
 
-    /// Why its open jobs do not run, if it has any and that is known.
-    pub(super) async fn waiting_reason(&self, control: &mut Control) -> Option<String> {
+    /// If it has open jobs: the state of the child replay, or why the queue takes none.
+    pub(super) async fn waiting(&self, control: &mut Control) -> Option<Result<Replay, Error>> {
         let child = &*self.0;
         if !child.partitions.iter().any(|partition| partition.backlog().awaits_results()) {
             return None;
         }
         let last_error = child.partitions.iter().find_map(|partition| partition.backlog().last_error.clone());
         match last_error {
-            Some(error) => Some(format!("{} takes no jobs: {error}", child.replay.spec.source)),
-            None => waiting_reason(&Replay::describe(control, &child.replay.spec.name).await.ok()?, &[]),
+            Some(error) => Some(Err(error)),
+            None => Replay::describe(control, &child.replay.spec.name).await.ok().map(Ok),
         }
     }
 }

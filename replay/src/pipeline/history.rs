@@ -2,12 +2,14 @@
 //!
 //! ```text
 //!   history.rs  selects the source events
+//!   picker.rs   chooses the sample of a release
 //!   tracer.rs   follows one of them through results, retries, handovers, joins and edges
 //!   logs.rs     finds events by position and by cause, with a coarse index and a cache
 //!   shape.rs    finds the pipeline's queues, and the versions that ran them
 //! ```
 
 mod logs;
+mod picker;
 mod shape;
 mod tracer;
 
@@ -21,6 +23,7 @@ use arqon_proto::wire;
 use arqon_sdk::{Client, Event, Start};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+pub(crate) use self::picker::Picker;
 use self::tracer::Tracer;
 use super::{Case, Cases, Selection, Shape};
 use crate::start::offset;
@@ -79,8 +82,10 @@ struct Cursor {
 
 impl History {
     async fn open(client: Client, shape: Shape, selection: Selection) -> Result<Self, Error> {
-        let tracer = Tracer::new(client, shape, selection.clone())?;
-        let Selection { source, ranges, filter, sample, seed, limit_jobs, .. } = selection;
+        let Selection { source, ranges, filter, sample, seed, limit_jobs, group, picked } = selection;
+        let tracer = Tracer::new(client, shape, group, !picked.is_empty())?;
+        let (ranges, limit_jobs) =
+            if picked.is_empty() { (ranges, limit_jobs) } else { (picker::ranges(&picked), None) };
         let filter = (!filter.is_empty()).then(|| Expression::compile(&filter, ResultType::Bool)).transpose();
         let filter = filter.map_err(|error| Error::invalid_argument(error).at("--filter"))?;
         let spec = wire::ReplaySpec {
@@ -138,6 +143,10 @@ impl History {
         let Some(stored) = stored.filter(|stored| stored.is_first_run()) else { return Ok(None) };
         let is_wanted = self.passes_filter(&stored.event);
         if is_wanted == Some(false) {
+            return Ok(None);
+        }
+        // The picker has decided which steps are cases.
+        if !self.tracer.is_sample && Box::pin(self.tracer.is_covered_step(&stored.event)).await? {
             return Ok(None);
         }
         let Some(mut recorded) = Box::pin(self.tracer.trace(&stored.event)).await? else { return Ok(None) };

@@ -3,7 +3,7 @@
 //! A trial may exceed the size of an event, so it is written in parts, each with the header `DRIVER/WRITE/INDEX/COUNT`.
 //! Drivers may overlap and repeat cases. A job's first complete trial counts.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque, btree_map::Entry};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::time::Duration;
@@ -142,6 +142,17 @@ impl Trials {
 
 fn file_failed(error: std::io::Error) -> Error {
     Error::failed(format!("cannot use the comparison's temporary file: {error}"))
+}
+
+/// The queues that cases have reached, and that the replay's plan lacks.
+pub(crate) async fn unplanned_queues(client: &Client, replay: &Replay) -> Result<BTreeSet<String>, Error> {
+    let mut queues = BTreeSet::new();
+    read(client, replay, |_, bytes| {
+        queues.extend(Trial::decode(bytes).map_err(Error::failed)?.unplanned);
+        Ok(())
+    })
+    .await?;
+    Ok(queues)
 }
 
 /// Calls `visit` with each complete trial.

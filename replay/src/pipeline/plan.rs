@@ -7,17 +7,43 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use arqon_admin::{Connector, Error};
-use arqon_proto::wire::ErrorCode;
+use arqon_proto::wire::{ErrorCode, TopicDescription};
+use arqon_sdk::Event;
 use serde::{Deserialize, Serialize};
 
 use self::versions::Versions;
-use self::workers::Workers;
+pub use self::workers::MissingWorker;
+pub(crate) use self::workers::Workers;
+use super::Step;
 use crate::Replay;
 use crate::live::LiveVersions;
 
-/// The reasons not to run a step that has side effects. Plans and sets store them.
-pub(super) const EXCLUSIVE: &str = "exclusive";
-pub(crate) const NOT_REPLAY_SAFE: &str = "not replay_safe";
+/// Why the steps of a queue are not run. Plans and sets store these names, and reports show them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NotRun {
+    #[serde(rename = "exclusive")]
+    Exclusive,
+    #[serde(rename = "not replay_safe")]
+    NotReplaySafe,
+    /// By an option of the command, or of the one that saved the set.
+    #[serde(rename = "--recorded", alias = "named with --recorded")]
+    Named,
+    /// In the release file.
+    #[serde(rename = "listed as recorded")]
+    Listed,
+    #[serde(rename = "not part of this version")]
+    NotInVersion,
+    #[serde(rename = "its operator is unknown; name one with --operator")]
+    UnknownOperator,
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl fmt::Display for NotRun {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(formatter)
+    }
+}
 
 /// Which events of the source are cases.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -32,12 +58,9 @@ pub struct Selection {
     pub limit_jobs: Option<u64>,
     /// Preferred where several groups have results.
     pub group: Option<String>,
-    /// Only pipelines that have finished, and that began on this version, or on any if it is empty.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub finished_on: Option<String>,
-    /// Leaves out the jobs that another job has handed over to.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub skips_steps: bool,
+    /// The sample of a release. By partition: from offset 0 on, how many jobs to skip and to take, in turn.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub picked: Vec<(u32, Vec<u64>)>,
 }
 
 /// A pipeline as it was recorded.
@@ -60,8 +83,17 @@ pub struct Queue {
     pub operator: String,
     /// That operator's version. Empty if unknown.
     pub version: String,
-    /// Why its steps must not run, such as `exclusive` or `not replay_safe`.
-    pub not_run: Option<String>,
+    pub not_run: Option<NotRun>,
+    /// In a release: that version is live, and its workers can run the steps again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_rerun: bool,
+}
+
+impl Queue {
+    pub(crate) fn of(topic: &TopicDescription) -> Self {
+        let not_run = topic.exclusive.then_some(NotRun::Exclusive);
+        Self { results_topic: topic.results_topic.clone(), not_run, ..Self::default() }
+    }
 }
 
 /// An edge of the circuit, with the fields of its manifest.
@@ -101,16 +133,19 @@ pub struct Plan {
     /// Only in the replay of a release: a digest of the processes that it tests.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub workers: String,
+    /// Only in the replay of a release: the app's live version, which is empty before the first release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub live: Option<String>,
 }
 
 /// Where the steps of a queue get their results.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     /// From opted-in workers. In a plan for a set, an empty `version` means that none has started yet.
     Run { operator: String, version: String, baseline: Option<String> },
     /// From the case. The step's input is compared as a call.
-    Recorded { reason: String },
+    Recorded { reason: NotRun },
 }
 
 /// The user's choices for a [`Plan`].
@@ -123,19 +158,17 @@ pub struct PlanOptions {
     /// The queues, tasks or operators that are not run.
     pub recorded: Vec<String>,
     pub baseline: bool,
-    /// Runs no step outside the app. It has the queues of the tasks that the new version has removed.
-    pub only_app: Option<Vec<String>>,
 }
 
 /// A version of an operator, which is named by its type or ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Operator {
+pub(crate) struct Operator {
     pub name: String,
     pub version: String,
 }
 
 impl Operator {
-    pub(super) fn new(name: &str, version: &str) -> Self {
+    pub(crate) fn new(name: &str, version: &str) -> Self {
         Self { name: name.to_owned(), version: version.to_owned() }
     }
 }
@@ -150,7 +183,8 @@ impl fmt::Display for Operator {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     New,
-    Baseline,
+    /// The version that the new one would replace.
+    Old,
 }
 
 impl Plan {
@@ -181,11 +215,7 @@ impl Plan {
             let client = connect.client().await?;
             for topic in added {
                 match client.describe_topic(&topic).await {
-                    Ok(found) => {
-                        let not_run = found.exclusive.then(|| EXCLUSIVE.to_owned());
-                        let queue = Queue { results_topic: found.results_topic, not_run, ..Queue::default() };
-                        shape.queues.insert(topic, queue);
-                    }
+                    Ok(found) => _ = shape.queues.insert(topic, Queue::of(&found)),
                     // An app also has tasks that this pipeline never calls. A case that does is unjudged.
                     Err(error)
                         if matches!(error.code(), Some(ErrorCode::TargetNotFound | ErrorCode::AuthorizationDenied)) => {
@@ -196,8 +226,8 @@ impl Plan {
         }
         let steps = versions.actions(&shape, options)?;
         let app = options.app.as_ref().map(|(name, version)| format!("{name}@{version}")).unwrap_or_default();
-        let removed = versions.removed(&shape, &steps, options);
-        Ok(Self { shape, selection, app, steps, has_baseline: options.baseline, removed, workers: String::new() })
+        let removed = versions.removed(&shape, &steps);
+        Ok(Self { shape, selection, app, steps, has_baseline: options.baseline, removed, ..Self::default() })
     }
 
     /// The plan that a replay was started with. `None` for a replay of one queue.
@@ -226,17 +256,12 @@ impl Plan {
         lines
     }
 
-    /// A sentence for each version without a worker that accepts replays of its queue, as far as the token may know.
+    /// The versions without a worker that accepts replays of their queue, as far as the token may know.
     ///
     /// # Errors
     /// The cluster is unreachable.
-    pub async fn missing_workers(&self, connect: &dyn Connector) -> Result<Vec<String>, Error> {
-        let mut workers = Workers::list(connect).await?;
-        let mut missing = Vec::new();
-        for (topic, operator) in self.runs() {
-            missing.extend(workers.why_missing(&topic, &operator).await?);
-        }
-        Ok(missing)
+    pub async fn missing_workers(&self, connect: &dyn Connector) -> Result<Vec<MissingWorker>, Error> {
+        Workers::list(connect).await?.missing(self.runs()).await
     }
 
     /// The operator and version on which the replay runs a queue.
@@ -268,18 +293,29 @@ impl Plan {
 
     /// Who runs the steps of `topic` on this side, if they run.
     pub(super) fn operator_at(&self, topic: &str, side: Side) -> Option<Operator> {
-        let Action::Run { operator, version, baseline } = self.steps.get(topic)? else { return None };
-        match side {
-            Side::New => Some(Operator::new(operator, version)),
-            Side::Baseline => Some(Operator::new(&self.shape.queues.get(topic)?.operator, baseline.as_ref()?)),
+        let queue = self.shape.queues.get(topic);
+        match (side, self.steps.get(topic)?) {
+            (Side::New, Action::Run { operator, version, .. }) => Some(Operator::new(operator, version)),
+            (Side::New, Action::Recorded { .. }) => None,
+            (Side::Old, Action::Run { baseline: Some(version), .. }) => Some(Operator::new(&queue?.operator, version)),
+            (Side::Old, _) => queue.filter(|it| it.can_rerun).map(|it| Operator::new(&it.operator, &it.version)),
         }
     }
 
+    /// Whether the step's recorded result can stand for the old version: that has produced it, or neither version runs it.
+    pub(super) fn is_old_result(&self, step: &Step) -> bool {
+        let topic = &*step.input.topic;
+        let is_compared = matches!(self.steps.get(topic), Some(Action::Run { .. }))
+            || self.removed.iter().any(|removed| removed == topic);
+        let old = self.shape.queues.get(topic).map(|queue| queue.version.as_str());
+        !is_compared || (!step.has_assumed_result() && step.result.as_ref().and_then(Event::operator_version) == old)
+    }
+
     /// Each queue with each version that runs on it.
-    pub(super) fn runs(&self) -> Vec<(String, Operator)> {
+    pub(crate) fn runs(&self) -> Vec<(String, Operator)> {
         let mut runs = Vec::new();
         for topic in self.steps.keys() {
-            for side in [Side::New, Side::Baseline] {
+            for side in [Side::New, Side::Old] {
                 runs.extend(self.operator_at(topic, side).map(|operator| (topic.clone(), operator)));
             }
         }
@@ -304,6 +340,16 @@ impl fmt::Display for Action {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_stored_reason_is_read_and_shown() {
+        for text in ["exclusive", "not replay_safe", "--recorded", "not part of this version", "a paid API"] {
+            let reason: NotRun = serde_json::from_value(text.into()).unwrap();
+            assert_eq!(reason.to_string(), text);
+            assert_eq!(matches!(reason, NotRun::Other(_)), text == "a paid API");
+        }
+        assert_eq!(serde_json::from_value::<NotRun>("named with --recorded".into()).unwrap(), NotRun::Named);
+    }
 
     #[test]
     fn an_edge_from_dead_letters_is_listed_as_not_followed() {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
+use antidote::Mutex;
 use arqon_admin::{Connector, Control, Error};
 use arqon_proto::provenance::{REPLAY_MEMBERS_HEADER, REPLAY_STEP_HEADER, STEP_OF_HEADER};
 use arqon_sdk::{Artifact, Client, Event};
@@ -11,14 +13,16 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit, SetOnce};
 
 use super::feeder::Feeder;
-use super::plan::Operator;
+use super::plan::{Operator, Side};
 use super::{Edges, Plan, Step};
-use crate::Replay;
+use crate::{Replay, waiting_reason};
 
 /// Above this many bytes of open traces, no case starts and only one continues.
 const OPEN_SIZE_MAX: usize = 256 << 20;
 /// Jobs that await their result, over all queues.
 const OPEN_JOB_COUNT_MAX: usize = 1_024;
+/// How long a release waits for workers of the live version that have stopped. It then does without them.
+const LIVE_WORKER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What the cases of one driver share.
 pub(super) struct Runner {
@@ -37,6 +41,10 @@ pub(super) struct Runner {
 struct LazyFeeder {
     wanted: Notify,
     started: SetOnce<Feeder>,
+    /// Since when its open jobs have had no worker.
+    unserved_since: Mutex<Option<Instant>>,
+    /// Set once a release no longer waits for this old version.
+    abandoned: SetOnce<()>,
 }
 
 impl Runner {
@@ -73,10 +81,24 @@ impl Runner {
     /// The missing workers that open jobs wait for. Empty if there are none.
     pub(super) async fn waits_for(&self, control: &mut Control) -> String {
         let mut reasons = Vec::new();
-        for lazy in self.feeders.values() {
-            if let Some(feeder) = lazy.started.get() {
-                reasons.extend(feeder.waiting_reason(control).await);
+        for ((topic, operator), lazy) in self.feeders.iter().filter(|(_, lazy)| !lazy.abandoned.initialized()) {
+            let waiting = match lazy.started.get() {
+                Some(feeder) => feeder.waiting(control).await,
+                None => None,
+            };
+            let is_unserved =
+                matches!(&waiting, Some(Ok(child)) if !child.has_workers() || child.waits_for().is_some());
+            let mut since = lazy.unserved_since.lock();
+            *since = is_unserved.then(|| since.unwrap_or_else(Instant::now));
+            let is_optional =
+                self.plan.live.is_some() && self.plan.operator_at(topic, Side::New).as_ref() != Some(operator);
+            if is_optional && since.is_some_and(|since| since.elapsed() >= LIVE_WORKER_TIMEOUT) {
+                _ = lazy.abandoned.set(());
             }
+            reasons.extend(waiting.and_then(|waiting| match waiting {
+                Ok(child) => waiting_reason(&child, &[]),
+                Err(error) => Some(format!("{topic} takes no jobs: {error}")),
+            }));
         }
         reasons.join("; ")
     }
@@ -132,8 +154,8 @@ impl OpenCase<'_> {
         Ok(Box::pin(client.resolve_payload(result.clone())).await?.payload)
     }
 
-    /// Runs a step on a worker, and returns its result.
-    pub(super) async fn run(&self, step: &Step, operator: Operator) -> Result<Event, Error> {
+    /// Runs a step on a worker, and returns its result. `None` if that version was abandoned.
+    pub(super) async fn run(&self, step: &Step, operator: Operator) -> Result<Option<Event>, Error> {
         let run = (step.input.topic.to_string(), operator);
         let lazy = self.runner.feeders.get(&run).ok_or_else(|| Error::failed("the plan does not run it").at(&run.0))?;
         lazy.wanted.notify_one();
@@ -146,7 +168,11 @@ impl OpenCase<'_> {
         if let Some(members) = &step.members {
             job = Box::pin(self.runner.client.with_replayed_members(job, members)).await?;
         }
-        Box::pin(feeder.run(job)).await
+        tokio::select! {
+            biased;
+            _ = lazy.abandoned.wait() => Ok(None),
+            result = Box::pin(feeder.run(job)) => result.map(Some),
+        }
     }
 }
 

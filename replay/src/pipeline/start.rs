@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use arqon_admin::{Connector, Error, Progress, ProgressFn};
+use arqon_admin::{Connector, Control, Error, Progress, ProgressFn};
 use arqon_proto::wire;
 use tokio::time::sleep;
 
-use super::plan::{Operator, Plan, Side};
+use super::plan::{MissingWorker, Operator, Plan, Side};
 use crate::{Replay, list_operators, safety};
 
 /// How long a node may take to learn of a worker that has just registered.
@@ -40,19 +40,35 @@ pub(crate) async fn start_evaluation(
     store(connect, plan, wire::ReplaySpec { effects: allow_effects, ..Default::default() }, progress).await
 }
 
-/// Completes `spec` from the plan.
+/// Checks the workers of the plan, and stores it.
 async fn store(
     connect: &dyn Connector,
     plan: &Plan,
     spec: wire::ReplaySpec,
     progress: ProgressFn<'_>,
 ) -> Result<Replay, Error> {
-    let operator = subject(plan)?;
+    subject(plan)?;
     let mut missing = plan.missing_workers(connect).await?;
     if !missing.is_empty() {
         sleep(REGISTRATION_LAG).await;
         missing = plan.missing_workers(connect).await?;
     }
+    if !spec.effects {
+        check_declarations(connect, plan).await?;
+    }
+    let replay = submit(&mut connect.control().await?, plan, spec).await?;
+    for line in plan.lines().into_iter().chain(missing.iter().map(MissingWorker::with_advice)) {
+        progress(Progress::Notice(line));
+    }
+    if let Some(warning) = replay.effects_warning() {
+        progress(Progress::Warning(warning));
+    }
+    Ok(replay)
+}
+
+/// Completes `spec` from the plan, and stores it without checking any worker.
+pub(crate) async fn submit(control: &mut Control, plan: &Plan, spec: wire::ReplaySpec) -> Result<Replay, Error> {
+    let operator = subject(plan)?;
     let spec = wire::ReplaySpec {
         source: plan.shape.source.clone(),
         operator_type: operator.name,
@@ -60,19 +76,8 @@ async fn store(
         pipeline: serde_json::to_string(plan).map_err(Error::failed)?,
         ..spec
     };
-    if !spec.effects {
-        check_declarations(connect, plan).await?;
-    }
-    let mut control = connect.control().await?;
     let request = control.request(wire::StartReplayRequest { spec: Some(spec), ..Default::default() });
-    let replay = Replay::from(control.client().start_replay(request).await?.into_inner());
-    for line in plan.lines().into_iter().chain(missing) {
-        progress(Progress::Notice(line));
-    }
-    if let Some(warning) = replay.effects_warning() {
-        progress(Progress::Warning(warning));
-    }
-    Ok(replay)
+    Ok(control.client().start_replay(request).await?.into_inner().into())
 }
 
 /// # Errors

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use arqon_compare::Job;
 use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_HEADER};
 use arqon_proto::wire;
+use arqon_sdk::Event;
 
 use super::calls::{Claim, Targets, claims};
 use super::{Action, Case, Plan, Step, Trace, Via, is_same};
@@ -57,6 +58,9 @@ pub(super) struct Trial {
     /// The queue in which the new run failed, on an input that an old version's recorded step produced.
     #[prost(string, optional, tag = "17")]
     pub stale_at: Option<String>,
+    /// A queue that a run has reached, and that the plan lacks.
+    #[prost(string, optional, tag = "19")]
+    pub unplanned: Option<String>,
 }
 
 /// The end of one run through the pipeline.
@@ -94,7 +98,7 @@ pub(super) struct StepProducer {
 }
 
 impl Trial {
-    pub(super) fn new(plan: &Plan, case: &Case, new: &Trace, baseline: Option<&Trace>) -> Self {
+    pub(super) fn new(plan: &Plan, case: &Case, new: &Trace, live: Option<&Trace>, baseline: Option<&Trace>) -> Self {
         let is_planned = |step: &Step| matches!(plan.steps.get(&*step.input.topic), Some(Action::Run { .. }));
         let ran: BTreeSet<_> = new.steps.iter().filter(|step| step.has_run).map(|step| &*step.input.topic).collect();
         let refused = new.steps.iter().find(|step| ran.is_empty() && is_planned(step));
@@ -110,9 +114,10 @@ impl Trial {
         if trial.unjudged.is_some() {
             return trial;
         }
-        let targets = Targets::new(plan, &case.recorded, new);
+        let reference = live.unwrap_or(&case.recorded);
+        let targets = Targets::new(plan, reference, new);
         trial.not_run = targets.not_run.iter().copied().map(str::to_owned).collect();
-        trial.claims = claims(&case.recorded, new);
+        trial.claims = claims(reference, new);
         // Only a new version of an app also replaces the steps that are not run.
         trial.stale_at = failure_on_recorded_input(new).filter(|_| !plan.app.is_empty());
         let new = Tree::new(plan, new);
@@ -130,10 +135,21 @@ impl Trial {
         trial.baseline = baseline.as_ref().map(|tree| tree.run(&targets, |step| step.has_run));
         let producers: BTreeSet<_> = old.steps.iter().filter(|step| is_planned(step)).map(producer_of).collect();
         trial.producers = Vec::from_iter(producers);
+        let old = Tree::new(plan, reference);
+        trial.live = live.map(|_| old.run(&targets, |step| step.has_run));
         let noisy: HashSet<_> = baseline.iter().flat_map(|tree| old.divergences(tree)).collect();
         let first = old.divergences(&new).into_iter().min_by_key(|index| noisy.contains(index));
         trial.diverged_at = first.map(|index| old.steps[index].input.topic.to_string());
         trial
+    }
+
+    /// Whether the recorded run cannot be the reference. It can if it is a success of the live version, and the new run is
+    /// the same. With a baseline that must not matter, or the new run would have two chances to be equal.
+    pub(super) fn needs_live_run(&self, plan: &Plan, recorded: &Trace) -> bool {
+        let (Some(old), Some(new)) = (&self.old, &self.new) else { return false };
+        let is_live_success = old.finals.iter().all(|one| one.failure.is_none())
+            && recorded.steps.iter().all(|step| plan.is_old_result(step));
+        !(is_live_success && (plan.has_baseline || old.is_same(new)))
     }
 
     /// Why the case cannot be compared.
@@ -167,6 +183,19 @@ fn failure_on_recorded_input(Trace { steps, .. }: &Trace) -> Option<String> {
     let mut failed = steps.iter().filter(|step| step.has_run && step.result.iter().any(|it| it.job_error().is_some()));
     let first = failed.clone().next()?;
     failed.all(has_recorded_input).then(|| first.input.topic.to_string())
+}
+
+impl Run {
+    /// Whether both have the same final results and calls. No rule applies.
+    fn is_same(&self, other: &Self) -> bool {
+        let events = |run: &Self| {
+            let calls = run.calls.iter().flat_map(|made| &made.calls).map(|call| &call.event);
+            let events = run.finals.iter().map(|one| &one.event).chain(calls);
+            Vec::from_iter(events.flatten().cloned().map(Event::from))
+        };
+        let (own, other) = (events(self), events(other));
+        own.len() == other.len() && own.iter().zip(&other).all(|(one, two)| is_same(one, two))
+    }
 }
 
 fn cause_of(step: &Step) -> Option<&wire::Cause> {
@@ -294,8 +323,6 @@ fn final_of(step: &Step, edge: &str, ended_ms: Option<u64>) -> Final {
 
 #[cfg(test)]
 mod tests {
-    use arqon_sdk::Event;
-
     use super::{super::Edge, *};
 
     fn step(parent: Option<usize>, via: Via, topic: &str, input: &str, result: &str) -> Step {
@@ -307,7 +334,7 @@ mod tests {
         let trace = |steps| Trace { steps, unjudged: None };
         let case =
             Case { job: Job { partition: 0, offset: 0 }, recorded: trace(old), is_imported: false, expected: None };
-        Trial::new(plan, &case, &trace(new), baseline.map(trace).as_ref())
+        Trial::new(plan, &case, &trace(new), None, baseline.map(trace).as_ref())
     }
 
     fn join([handover, chunk, vector, answer]: [&str; 4]) -> Vec<Step> {

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use arqon_admin::Error;
-use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_SCHEMA};
+use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_SCHEMA, REPLAY_REFUSED_HEADER};
 use arqon_proto::{JOB_ID_HEADER, TopicClass, is_derived_id};
 use arqon_sdk::Event;
 use futures_util::future::BoxFuture;
@@ -17,9 +17,9 @@ use uuid::Uuid;
 
 use super::call::Handover;
 use super::case::{ASSUMED_HEADER, STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
-use super::plan::{NOT_REPLAY_SAFE, Side};
+use super::plan::{Operator, Side};
 use super::runner::OpenCase;
-use super::{Action, Step, Trace, Via};
+use super::{Action, NotRun, Step, Trace, Via};
 
 /// On the result of a replayed follow-up that did not read its replayed members. It may have read the live ones.
 pub const MEMBERS_UNREAD_HEADER: &str = "arqonbus-members-unread";
@@ -29,9 +29,6 @@ const BRANCH_COUNT_MAX: usize = 64;
 const DEPTH_MAX: usize = 64;
 /// A chain may have this many handovers, and ten more for each recorded step. A new version may never end its recursion.
 const HANDOVER_COUNT_MAX: usize = 1_000;
-/// In the error of a Python handler, and of a shim or `arqon work`, that refuses a job because it is not `replay_safe`.
-const REFUSALS: [&str; 2] =
-    ["the handler is not replay_safe", "may have external side effects, which this replay does not allow"];
 
 /// Runs the steps that follow from the source event of `recorded`.
 pub(super) async fn walk(case: &OpenCase<'_>, recorded: &Trace, side: Side) -> Result<Trace, Error> {
@@ -293,23 +290,13 @@ impl Walk<'_> {
         let topic = visit.step.input.topic.clone();
         let reason = match (plan.operator_at(&topic, self.side), plan.steps.get(&*topic)) {
             (Some(operator), _) => {
-                let result = self.case.run(&visit.step, operator).await.map_err(|error| Stop::of(error, &topic))?;
-                let is_unchanged = |index: usize| self.recorded.steps[index].has_input_of(&visit.step);
-                if result.headers.contains_key(MEMBERS_UNREAD_HEADER) && !visit.counterpart.is_some_and(is_unchanged) {
-                    return Err(Stop::Unjudged(format!(
-                        "the command of {topic} did not read its replayed members; it must run `arqon job results` with \
-                         write access to $ARQON_JOB_REPLAY_FILE"
-                    )));
-                }
-                if !is_refusal(&result) {
-                    visit.step.result = Some(result);
-                    visit.step.has_run = true;
+                if self.run(visit, operator).await? {
                     return Ok(());
                 }
-                NOT_REPLAY_SAFE
+                &NotRun::NotReplaySafe
             }
-            (None, Some(Action::Recorded { reason })) => reason.as_str(),
-            (None, Some(Action::Run { .. })) => "it has no baseline",
+            (None, Some(Action::Recorded { reason })) => reason,
+            (None, Some(Action::Run { .. })) => &NotRun::NotInVersion,
             (None, None) if self.is_job(visit) => {
                 let reason = format!("{topic} is not in the replay's plan; pass --operator {topic}=NAME@VERSION");
                 return Err(Stop::Unjudged(reason));
@@ -330,6 +317,27 @@ impl Walk<'_> {
         let result = visit.step.result.insert(recorded.unwrap_or_else(|| empty_result(&visit.step.input)));
         result.headers.insert(ASSUMED_HEADER.to_owned(), "1".to_owned());
         Ok(())
+    }
+
+    /// Runs the step on a worker. Returns false if it has no result, because no worker may run it.
+    async fn run(&self, visit: &mut Visit, operator: Operator) -> Result<bool, Stop> {
+        let topic = &visit.step.input.topic;
+        let result = self.case.run(&visit.step, operator).await.map_err(|error| Stop::of(error, topic))?;
+        let Some(result) = result else { return Ok(false) };
+        let is_unchanged = |index: usize| self.recorded.steps[index].has_input_of(&visit.step);
+        if result.headers.contains_key(MEMBERS_UNREAD_HEADER) && !visit.counterpart.is_some_and(is_unchanged) {
+            return Err(Stop::Unjudged(format!(
+                "the command of {topic} did not read its replayed members; it must run `arqon job results` with write \
+                 access to $ARQON_JOB_REPLAY_FILE"
+            )));
+        }
+        // A new version that has declared nothing fails, so that its error is seen.
+        if result.headers.get(REPLAY_REFUSED_HEADER).is_some_and(|why| why == "unsafe" || self.side == Side::Old) {
+            return Ok(false);
+        }
+        visit.step.result = Some(result);
+        visit.step.has_run = true;
+        Ok(true)
     }
 
     fn is_job(&self, visit: &Visit) -> bool {
@@ -376,8 +384,4 @@ impl Walk<'_> {
         }
         outputs
     }
-}
-
-fn is_refusal(result: &Event) -> bool {
-    result.job_error().is_some_and(|error| REFUSALS.iter().any(|refusal| error.contains(*refusal)))
 }

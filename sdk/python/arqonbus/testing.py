@@ -169,7 +169,8 @@ def _applies_to_evaluations(record: logging.LogRecord) -> bool:
 
 
 def _check_apps(app: App, baseline: App | None, replays: Replays | None) -> None:
-    if all((replays or task._options.get("replays", "no")) == "no" for task in app.tasks.values()):
+    default = "also" if app.name else "no"
+    if all((replays or task._options.get("replays", default)) == "no" for task in app.tasks.values()):
         message = 'no task accepts replays; pass replays="only"'
         raise Invalid(message, "INVALID", field="replays")
     if app._running or (baseline is not None and baseline._running):

@@ -7,12 +7,12 @@ use arqon_spine_cluster::{
     cluster::Health,
     routing::{Router, statuses::PartitionStatuses},
 };
-use arqon_spine_core::{error::Error, state::truncated};
+use arqon_spine_core::{error::Error, operators::Operators, state::truncated};
 use arqon_spine_metadata::Topic;
 use futures_util::{StreamExt, stream};
 use wire::metadata_command::Command;
 
-use super::{Listing, approvals::Approvals, authorize, listing::has_current_metadata};
+use super::{Listing, approvals::Approvals, authorize, listing::has_current_metadata, operators::live_operators};
 
 /// Queues whose leaders are asked for a version's workers: in total, and concurrently.
 const SEARCHED_QUEUE_COUNT_MAX: usize = 256;
@@ -29,6 +29,7 @@ pub struct ChangedVersion {
 pub struct LifecycleApi {
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
+    pub(super) operators: Arc<Operators>,
     pub(super) health: Arc<Health>,
     pub(super) approvals: Arc<Approvals>,
 }
@@ -116,8 +117,20 @@ impl LifecycleApi {
         let published = self.router.metadata.published();
         let tenant = session.tenant.clone();
         let spec = wire::ReplaySpec { tenant, operator_type, version, matches_id: true, ..Default::default() };
+        let workers = live_operators(&self.operators, &session.tenant, |known| {
+            spec.is_for(&known.operator_type, &known.operator_id, &known.version)
+        });
+        // The workers of an app list their queues.
+        let may_serve = |topic: &str| {
+            let mut known = workers.iter().filter_map(|worker| worker.registration.as_ref());
+            workers.is_empty()
+                || known.any(|it| it.app_queues.is_empty() || it.app_queues.iter().any(|queue| queue.topic == topic))
+        };
         let is_visible_queue = |topic: &&Arc<Topic>| {
-            topic.config.class == TopicClass::Jobs.name() && Need::AnyOfTopic(&topic.config.name).is_met_by(session)
+            let name = &topic.config.name;
+            topic.config.class == TopicClass::Jobs.name()
+                && may_serve(name)
+                && Need::AnyOfTopic(name).is_met_by(session)
         };
         let queues = published.state.topics_of(&session.tenant).filter(is_visible_queue);
         let calls = queues.take(SEARCHED_QUEUE_COUNT_MAX).cloned().map(|topic| {

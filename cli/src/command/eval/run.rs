@@ -8,7 +8,7 @@ use arqon_admin::{Connector, Progress, format_duration};
 use arqon_compare::ReasonKind;
 use arqon_proto::wire::OperatorRegistration;
 use arqon_replay::eval::Set;
-use arqon_replay::pipeline::{Action, Plan, PlanOptions};
+use arqon_replay::pipeline::{Action, MissingWorker, NotRun, Plan, PlanOptions};
 use arqon_replay::{Check, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
 use tokio::time::{Instant, sleep};
 
@@ -213,14 +213,13 @@ async fn ready_plan(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, Failur
         operators: args.operators.clone(),
         recorded: args.recorded.clone(),
         baseline: args.baseline,
-        only_app: None,
     };
     let mut shape = set.shape().clone();
     for topic in &args.recorded_by_file {
-        shape.queues.entry(topic.clone()).or_default().not_run.get_or_insert_with(|| "listed as recorded".to_owned());
+        shape.queues.entry(topic.clone()).or_default().not_run.get_or_insert(NotRun::Listed);
     }
     let plan = Plan::new(bus, shape, None, &options).await?;
-    let missing = plan.missing_workers(bus).await?;
+    let missing = Vec::from_iter(plan.missing_workers(bus).await?.iter().map(MissingWorker::with_advice));
     if missing.is_empty() { Ok(plan) } else { Err(Failure::failed(missing.join("; "))) }
 }
 

@@ -1,7 +1,7 @@
 //! `arqon replay start`.
 
 use arqon_proto::quantity::parse_size;
-use arqon_replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
+use arqon_replay::pipeline::{self, MissingWorker, PipelineOptions, PlanOptions, Selection};
 use arqon_replay::{Rate, Replay, StartOptions, document, parse_filter, parse_rate, until_done};
 
 use super::status;
@@ -148,17 +148,11 @@ async fn start_pipeline(args: StartArgs) -> Result<(), Failure> {
     let source = args.source.unwrap_or_default();
     let seed = args.seed.unwrap_or(0);
     let selection = Selection { source, filter, sample, seed, limit_jobs, group, ..Default::default() };
-    let steps = PlanOptions {
-        app: None,
-        operators: args.operator,
-        recorded,
-        baseline: args.baseline.is_some(),
-        only_app: None,
-    };
+    let steps = PlanOptions { app: None, operators: args.operator, recorded, baseline: args.baseline.is_some() };
     let plan = PipelineOptions { selection, circuit, from, to, steps }.plan(&connect).await?;
     if args.dry_run {
         pipeline::check_declarations(&connect, &plan).await?;
-        let missing = plan.missing_workers(&connect).await?;
+        let missing = Vec::from_iter(plan.missing_workers(&connect).await?.iter().map(MissingWorker::with_advice));
         if args.json {
             return output::json(&serde_json::json!({
                 "source": plan.shape.source,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_operators::is_repeatable;
+use arqon_operators::{is_repeatable, replay_refusal};
 use arqon_sdk::executor::{Attempt, Call, End, Ended, Interrupt};
 use arqon_sdk::{Error, Job, NewEvent, Outcome};
 use futures_util::future::join_all;
@@ -37,8 +37,8 @@ pub(super) async fn run_call(call: Call, args: &WorkArgs) -> Vec<Report> {
     let mut reports = Vec::new();
     let mut attempts = Vec::new();
     for attempt in call.attempts() {
-        match unfit_reason(attempt.job(), args) {
-            Some(reason) => reports.push(end(attempt, End::Failed(reason.to_owned()), Some(reason), false).await),
+        match rejection(attempt.job(), args) {
+            Some((ending, reason)) => reports.push(end(attempt, ending, Some(reason), false).await),
             None => attempts.push(attempt),
         }
     }
@@ -68,10 +68,13 @@ pub(super) async fn run_call(call: Call, args: &WorkArgs) -> Vec<Report> {
     reports
 }
 
-/// Why the command must not run for `job`, if it must not.
-fn unfit_reason(job: &Job, args: &WorkArgs) -> Option<&'static str> {
+/// How `job` ends and why, if the command must not run for it.
+fn rejection(job: &Job, args: &WorkArgs) -> Option<(End, &'static str)> {
+    if let Some(reason) = operator::replay_refusal(job, args) {
+        return Some((End::Result(replay_refusal(&job.event, reason)), reason));
+    }
     let is_not_a_line = args.batch.is_some() && lines::as_line(&job.event.payload).is_none();
-    operator::replay_refusal(job, args).or(is_not_a_line.then_some(lines::NOT_A_LINE))
+    is_not_a_line.then(|| (End::Failed(lines::NOT_A_LINE.to_owned()), lines::NOT_A_LINE))
 }
 
 async fn run_alone(call: &Call, attempt: &Attempt, args: &WorkArgs) -> Report {

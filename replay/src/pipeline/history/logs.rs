@@ -3,14 +3,16 @@
 //! A topic is scanned once, from the oldest event that a look-up needs to its end. The scan keeps only the bounds of
 //! each *block* of consecutive events, and the blocks in which each *bucket* of consecutive causes has effects. Look-ups
 //! then fetch whole blocks, through a cache.
+//!
+//! A sample does not scan a long topic, and sends a request for each look-up instead. It sees no manual retries there.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use arqon_admin::{CLOCK_SKEW_MS, Error, stored_headers};
-use arqon_proto::wire::{self, ErrorCode};
-use arqon_proto::{DecodeError, TopicClass, decode_stamps, retried_run};
+use arqon_proto::wire::{self, ErrorCode, frame::Body};
+use arqon_proto::{Batch, DecodeError, TopicClass, decode_stamps, retried_run};
 use arqon_sdk::{Client, Event, Start};
 use bytes::Bytes;
 
@@ -19,6 +21,8 @@ const BLOCK_LENGTH: u64 = 256;
 /// A block ends once it has this many bytes. Also the size of a scan's fetches.
 const BLOCK_SIZE: usize = 1 << 20;
 const CACHE_SIZE_MAX: usize = 64 << 20;
+/// The most events of a topic that is scanned for a sample.
+const SAMPLE_SCAN_COUNT_MAX: u64 = 10_000;
 
 /// A block's partition and last offset.
 type BlockId = (u32, u64);
@@ -58,7 +62,7 @@ pub(super) struct Log {
     pub description: wire::TopicDescription,
     /// The groups that have results in the scanned part.
     pub groups: HashSet<String>,
-    /// By partition.
+    /// By partition. Empty if the topic is too long to scan.
     scanned: Vec<Range<u64>>,
     /// All events since this time have been scanned.
     since_ms: Option<u64>,
@@ -80,6 +84,47 @@ impl Log {
         std::iter::successors(Some(job.offset), |run| self.retries.get(&(job.partition, *run)).copied()).collect()
     }
 
+    fn is_too_long(&self) -> bool {
+        self.scanned.len() < self.description.partitions.len()
+    }
+
+    fn request(&self, partition: u32, offset: u64, size: usize) -> wire::Fetch {
+        wire::Fetch {
+            topic: self.description.topic.clone(),
+            partition,
+            offset,
+            bytes_max: size as u32,
+            // Otherwise a new leader's empty response could pass for the end.
+            linearizable: true,
+            topic_id: self.description.topic_id.clone(),
+            recoveries: self.description.partitions.get(partition as usize).map_or(0, |it| it.recoveries),
+            accepts_gaps: true,
+            ..Default::default()
+        }
+    }
+
+    /// The first results of `job`, for which the broker searches.
+    async fn search(&self, client: &Client, job: &Event) -> Result<Vec<Stored>, Error> {
+        let since = Start::Time(job.time_ms.saturating_sub(CLOCK_SKEW_MS));
+        let mut offset = client.list_offsets(&self.description.topic, job.partition, since).await?;
+        loop {
+            let fetch = wire::Fetch { jobs: vec![job.offset], ..self.request(job.partition, offset, BLOCK_SIZE) };
+            let (Body::Fetched(fetched), mut bytes) = client.request(Body::Fetch(fetch), Vec::new()).await? else {
+                return Err(Error::failed("the response to a fetch has another type"));
+            };
+            let batches = std::iter::from_fn(|| (!bytes.is_empty()).then(|| Batch::split_from(&mut bytes)));
+            let batches = batches.collect::<Result<Vec<_>, _>>().map_err(Error::failed)?;
+            let mut found = self.decode(client, job.partition, &batches, offset..u64::MAX).map_err(Error::failed)?;
+            found.retain(|it| {
+                it.cause().is_some_and(|(cause, offset)| *cause.topic == *job.topic && offset == job.offset)
+            });
+            if !found.is_empty() || fetched.next >= fetched.committed || fetched.next <= offset {
+                return Ok(found);
+            }
+            offset = fetched.next;
+        }
+    }
+
     /// The next of the retained events at `offsets`, which it advances. Empty at the end.
     async fn fetch(
         &self,
@@ -89,19 +134,7 @@ impl Log {
         size: usize,
     ) -> Result<Vec<Stored>, Error> {
         while !offsets.is_empty() {
-            let fetch = wire::Fetch {
-                topic: self.description.topic.clone(),
-                partition,
-                offset: offsets.start,
-                bytes_max: size as u32,
-                // Otherwise a new leader's empty response could pass for the end.
-                linearizable: true,
-                topic_id: self.description.topic_id.clone(),
-                recoveries: self.description.partitions[partition as usize].recoveries,
-                accepts_gaps: true,
-                ..Default::default()
-            };
-            let batches = match client.fetch_raw(fetch).await {
+            let batches = match client.fetch_raw(self.request(partition, offsets.start, size)).await {
                 Err(arqon_sdk::Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. })
                     if details.log_start > offsets.start =>
                 {
@@ -122,7 +155,7 @@ impl Log {
         &self,
         client: &Client,
         partition: u32,
-        batches: &[arqon_proto::Batch],
+        batches: &[Batch],
         offsets: Range<u64>,
     ) -> Result<Vec<Stored>, DecodeError> {
         let topic = &self.description.topic;
@@ -215,11 +248,12 @@ pub(super) struct Logs {
     cache: HashMap<(String, BlockId), (u64, Arc<Block>)>,
     cache_size: usize,
     use_count: u64,
+    is_sample: bool,
 }
 
 impl Logs {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client, by_topic: HashMap::new(), cache: HashMap::new(), cache_size: 0, use_count: 0 }
+    pub(super) fn new(client: Client, is_sample: bool) -> Self {
+        Self { client, by_topic: HashMap::new(), cache: HashMap::new(), cache_size: 0, use_count: 0, is_sample }
     }
 
     pub(super) async fn log(&mut self, topic: &str) -> Result<&mut Log, Error> {
@@ -236,9 +270,16 @@ impl Logs {
             described => described?,
         };
         let mut scanned = Vec::new();
+        let mut count = 0;
         for partition in 0..description.partitions.len() as u32 {
             let end = self.client.list_offsets(topic, partition, Start::Latest).await?;
             scanned.push(end..end);
+            if self.is_sample {
+                count += end.saturating_sub(self.client.list_offsets(topic, partition, Start::Earliest).await?);
+            }
+        }
+        if count > SAMPLE_SCAN_COUNT_MAX {
+            scanned.clear();
         }
         Ok(Log { description, scanned, ..Log::default() })
     }
@@ -265,6 +306,13 @@ impl Logs {
     ) -> Result<Option<Arc<Stored>>, Error> {
         let client = self.client.clone();
         let log = self.log(topic).await?;
+        if log.is_too_long() {
+            return Ok(Box::pin(log.fetch(&client, partition, &mut offsets, 1))
+                .await?
+                .into_iter()
+                .next()
+                .map(Arc::new));
+        }
         if log.scanned.get(partition as usize).is_some_and(|scanned| offsets.start < scanned.start) {
             Box::pin(log.scan_to(&client, partition, offsets.start.saturating_sub(BLOCK_LENGTH))).await?;
         }
@@ -295,6 +343,9 @@ impl Logs {
         }
         let blocks = log.blocks_with_effects(&source.topic, source.partition, source.offset);
         let mut effects = Vec::new();
+        if log.is_too_long() {
+            effects.extend(Box::pin(log.search(&client, source)).await?.into_iter().map(|stored| stored.event));
+        }
         for id in blocks {
             let block = self.block(topic, id).await?;
             let Some(indexes) = block.by_cause.get(&(source.partition, source.offset)) else { continue };

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_admin::{Connector, Error, circuit};
 use arqon_proto::{TopicClass, wire};
-use arqon_sdk::Client;
 use futures_util::TryStreamExt;
 
 use super::history;
 use crate::list_operators;
-use crate::pipeline::plan::{EXCLUSIVE, NOT_REPLAY_SAFE};
-use crate::pipeline::{Edge, Edges, Queue, Selection, Shape};
+use crate::pipeline::{Edge, Edges, NotRun, Queue, Selection, Shape, Trace};
 use crate::safety::is_unsafe;
 
 type Topics = BTreeMap<String, wire::TopicDescription>;
@@ -94,94 +92,77 @@ impl Shape {
             return;
         }
         let declared = self.edges.iter().find(|edge| edge.from == topic.topic && !edge.operator.is_empty());
-        let queue = Queue {
-            results_topic: topic.results_topic.clone(),
-            operator: declared.map(|edge| edge.operator.clone()).unwrap_or_default(),
-            not_run: topic.exclusive.then(|| EXCLUSIVE.to_owned()),
-            ..Queue::default()
-        };
-        self.queues.insert(topic.topic.clone(), queue);
+        let operator = declared.map(|edge| edge.operator.clone()).unwrap_or_default();
+        self.queues.insert(topic.topic.clone(), Queue { operator, ..Queue::of(topic) });
     }
 
     /// Counts the cases, and adds the queues that they reach, each with the version of its newest result.
     ///
     /// # Errors
     /// The selection is empty, its group has no results, or a topic cannot be read.
-    pub async fn survey(self, connect: &dyn Connector, selection: &Selection) -> Result<Self, Error> {
-        let remedy = "widen --from, --to, --filter or --sample";
-        let empty = || Error::invalid_argument(format!("no job of {} is selected; {remedy}", selection.source));
-        self.try_survey(connect, selection).await?.ok_or_else(empty)
-    }
-
-    /// As [`Self::survey`]. `None` if the selection is empty.
-    pub(crate) async fn try_survey(
-        mut self,
-        connect: &dyn Connector,
-        selection: &Selection,
-    ) -> Result<Option<Self>, Error> {
+    pub async fn survey(mut self, connect: &dyn Connector, selection: &Selection) -> Result<Self, Error> {
         let client = connect.client().await?;
-        let Survey { job_count, groups, newest } = Survey::read(&client, &self, selection).await?;
-        if job_count == 0 {
-            return Ok(None);
+        let mut survey = Survey::default();
+        let mut cases = history(client.clone(), self.clone(), selection.clone());
+        while let Some(case) = cases.try_next().await? {
+            self.job_count += 1;
+            survey.add(&case.recorded);
         }
-        if let Some(group) = selection.group.as_ref().filter(|group| !groups.contains(*group)) {
+        if self.job_count == 0 {
+            let remedy = "widen --from, --to, --filter or --sample";
+            return Err(Error::invalid_argument(format!("no job of {} is selected; {remedy}", selection.source)));
+        }
+        if let Some(group) = selection.group.as_ref().filter(|group| !survey.groups.contains(*group)) {
             return Err(Error::invalid_argument(format!("--group {group:?} has no results for these jobs")));
         }
-        self.job_count = job_count;
         let operators = list_operators(&mut connect.control().await?).await?;
-        for (name, producer) in newest {
-            if !self.queues.contains_key(&name) {
-                let topic = client.describe_topic(&name).await?;
-                self.add_queue(&topic);
+        for name in survey.newest.keys() {
+            if !self.queues.contains_key(name) {
+                self.add_queue(&client.describe_topic(name).await?);
             }
-            if let (Some(queue), Some((_, cause))) = (self.queues.get_mut(&name), producer) {
-                set_operator(queue, &cause, &operators);
+            if let Some(queue) = self.queues.get_mut(name) {
+                survey.set_operator(name, queue, &operators);
             }
         }
-        Ok(Some(self))
+        Ok(self)
     }
 }
 
 /// What one pass over the cases shows.
 #[derive(Default)]
-struct Survey {
-    job_count: u64,
+pub(super) struct Survey {
     groups: BTreeSet<String>,
     /// For each queue with results: the time and cause of the newest one that a registered operator has produced.
     newest: BTreeMap<String, Option<(u64, Box<wire::Cause>)>>,
 }
 
 impl Survey {
-    async fn read(client: &Client, shape: &Shape, selection: &Selection) -> Result<Self, Error> {
-        let mut survey = Self::default();
-        let mut cases = history(client.clone(), shape.clone(), selection.clone());
-        while let Some(case) = cases.try_next().await? {
-            survey.job_count += 1;
-            for result in case.recorded.steps.into_iter().filter_map(|step| step.result) {
-                let Some(cause) = result.cause else { continue };
-                survey.groups.insert(cause.group.clone());
-                let newest = survey.newest.entry(cause.topic.clone()).or_default();
-                if !cause.operator_version.is_empty() && newest.as_ref().is_none_or(|known| known.0 <= result.time_ms) {
-                    *newest = Some((result.time_ms, cause));
-                }
+    pub(super) fn add(&mut self, recorded: &Trace) {
+        for result in recorded.steps.iter().filter_map(|step| step.result.as_ref()) {
+            let Some(cause) = &result.cause else { continue };
+            self.groups.insert(cause.group.clone());
+            let newest = self.newest.entry(cause.topic.clone()).or_default();
+            if !cause.operator_version.is_empty() && newest.as_ref().is_none_or(|known| known.0 <= result.time_ms) {
+                *newest = Some((result.time_ms, cause.clone()));
             }
         }
-        Ok(survey)
     }
-}
 
-fn set_operator(queue: &mut Queue, cause: &wire::Cause, operators: &[wire::OperatorStatus]) {
-    let known = operators.iter().filter_map(|status| Some((status, status.registration.as_ref()?)));
-    let closest = known.filter(|(_, it)| it.operator_id == cause.operator_id).max_by_key(|(status, it)| {
-        (it.version == cause.operator_version, status.live, status.live && is_unsafe(it), status.last_heartbeat_ms)
-    });
-    queue.version.clone_from(&cause.operator_version);
-    if let Some((_, registration)) = closest {
-        queue.operator.clone_from(&registration.operator_type);
-        if registration.version == queue.version && is_unsafe(registration) {
-            queue.not_run.get_or_insert_with(|| NOT_REPLAY_SAFE.to_owned());
+    /// Gives the queue the operator of its newest result.
+    pub(super) fn set_operator(&self, topic: &str, queue: &mut Queue, operators: &[wire::OperatorStatus]) {
+        let Some(Some((_, cause))) = self.newest.get(topic) else { return };
+        let known = operators.iter().filter_map(|status| Some((status, status.registration.as_ref()?)));
+        let closest = known.filter(|(_, it)| it.operator_id == cause.operator_id).max_by_key(|(status, it)| {
+            (it.version == cause.operator_version, status.live, status.live && is_unsafe(it), status.last_heartbeat_ms)
+        });
+        queue.version.clone_from(&cause.operator_version);
+        if let Some((_, registration)) = closest {
+            queue.operator.clone_from(&registration.operator_type);
+            if registration.version == queue.version && is_unsafe(registration) {
+                queue.not_run.get_or_insert(NotRun::NotReplaySafe);
+            }
+        } else if queue.operator.is_empty() {
+            queue.operator.clone_from(&cause.operator_id);
         }
-    } else if queue.operator.is_empty() {
-        queue.operator.clone_from(&cause.operator_id);
     }
 }

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::logs::{Logs, memory_size};
 use crate::pipeline::case::{STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
-use crate::pipeline::{Edge, Edges, Selection, Shape, Step, Trace, Via};
+use crate::pipeline::{Edge, Edges, Shape, Step, Trace, Via};
 
 /// How far a job's ancestors are searched for one in its own queue.
 const ANCESTOR_COUNT_MAX: usize = 64;
@@ -75,24 +75,24 @@ pub(super) struct Tracer {
     pub logs: Logs,
     shape: Shape,
     edges: Edges,
-    selection: Selection,
+    /// Preferred where several groups have results.
+    group: Option<String>,
+    /// The jobs are the sample of a release. They are far apart, and only finished pipelines count.
+    pub is_sample: bool,
     /// Queues before the source that the token may not read.
     denied: HashSet<String>,
     caught_up_at: Option<Instant>,
 }
 
 impl Tracer {
-    pub(super) fn new(client: Client, shape: Shape, selection: Selection) -> Result<Self, Error> {
+    pub(super) fn new(client: Client, shape: Shape, group: Option<String>, is_sample: bool) -> Result<Self, Error> {
         let edges = Edges::compile(&shape)?;
-        Ok(Self { logs: Logs::new(client), shape, edges, selection, denied: HashSet::new(), caught_up_at: None })
+        let logs = Logs::new(client, is_sample);
+        Ok(Self { logs, shape, edges, group, is_sample, denied: HashSet::new(), caught_up_at: None })
     }
 
-    /// `None` if `source` is a job that did not run, that the selection leaves out, or that is a step of another job's
-    /// pipeline in the same queue.
+    /// `None` if `source` is a job that did not run, or in a sample one whose pipeline is incomplete.
     pub(super) async fn trace(&mut self, source: &Event) -> Result<Option<Trace>, Error> {
-        if self.logs.log(&source.topic).await?.is_queue() && Box::pin(self.is_covered_step(source)).await? {
-            return Ok(None);
-        }
         let mut tree = Tree::default();
         let mut grown = Box::pin(self.grow(&mut tree, source)).await;
         if matches!(grown, Err(Gap::Missing(_))) && self.caught_up_at.is_none_or(|at| at.elapsed() >= CATCH_UP_INTERVAL)
@@ -103,17 +103,10 @@ impl Tracer {
             grown = Box::pin(self.grow(&mut tree, source)).await;
         }
         let mut steps = tree.steps;
-        let first = steps.first().and_then(|step| step.result.as_ref()?.operator_version());
-        let is_unwanted = |version: &String| {
-            matches!(grown, Err(Gap::Missing(_) | Gap::NotRun(_)))
-                || (!version.is_empty() && first.is_some_and(|first| first != version))
-        };
-        if self.selection.finished_on.as_ref().is_some_and(is_unwanted) {
-            return Ok(None);
-        }
         let unjudged = match grown {
             Ok(()) => None,
             Err(Gap::Failed(error)) => return Err(error),
+            Err(Gap::Missing(_) | Gap::NotRun(_)) if self.is_sample => return Ok(None),
             Err(Gap::NotRun(_)) if steps.is_empty() => return Ok(None),
             Err(Gap::Missing(reason) | Gap::NotRun(reason) | Gap::Unusable(reason)) => Some(reason),
         };
@@ -221,7 +214,7 @@ impl Tracer {
             return Ok(results.pop());
         }
         let log = self.logs.log(&topic).await?;
-        match self.selection.group.as_ref().filter(|group| log.groups.contains(*group)) {
+        match self.group.as_ref().filter(|group| log.groups.contains(*group)) {
             Some(group) => results.retain(|result| result.cause.as_ref().is_some_and(|cause| cause.group == *group)),
             None => results.retain(has_run),
         }
@@ -360,20 +353,25 @@ impl Tracer {
         Ok(None)
     }
 
-    /// Whether handovers lead from another job of the same queue to this one, or of any queue if the selection skips steps.
-    /// That job's case then covers it.
-    async fn is_covered_step(&mut self, job: &Event) -> Result<bool, Error> {
+    /// Whether handovers lead from another job of the same queue to this one. That job's case then covers it.
+    pub(super) async fn is_covered_step(&mut self, job: &Event) -> Result<bool, Error> {
+        Ok(self.logs.log(&job.topic).await?.is_queue() && self.ancestor(job, |it| *it == *job.topic).await?.is_some())
+    }
+
+    /// The nearest retained job in one of the wanted queues from which handovers lead to `job`.
+    pub(super) async fn ancestor(
+        &mut self,
+        job: &Event,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Option<Event>, Error> {
         let mut step = job.clone();
         for _ in 0..ANCESTOR_COUNT_MAX {
             // An edge copies the header from its source event.
             let link =
                 step.headers.get(PARENT_HEADER).filter(|_| step.cause.is_none()).and_then(|link| JobLink::parse(link));
             let Some(link) = link.filter(|link| !self.denied.contains(link.topic)) else { break };
-            if self.selection.skips_steps && step.headers.get(STEP_OF_HEADER).is_some_and(|id| id == link.id) {
-                return Ok(true);
-            }
             match self.handing_over(&step, link).await {
-                Ok(Some(parent)) if parent.topic == job.topic || self.selection.skips_steps => return Ok(true),
+                Ok(Some(parent)) if is_wanted(&parent.topic) => return Ok(Some(parent)),
                 Ok(Some(parent)) => step = parent,
                 Err(Gap::Failed(error)) if error.code() == "AUTHORIZATION_DENIED" => {
                     self.denied.insert(link.topic.to_owned());
@@ -382,7 +380,7 @@ impl Tracer {
                 Ok(None) | Err(_) => break,
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// The parent of `step`, unless it has only submitted it. A replay follows no such child.

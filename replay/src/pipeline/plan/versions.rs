@@ -9,7 +9,7 @@ use arqon_admin::Error;
 use arqon_proto::wire::OperatorRegistration;
 
 use super::workers::Workers;
-use super::{Action, EXCLUSIVE, NOT_REPLAY_SAFE, Operator, PlanOptions, Queue, Shape};
+use super::{Action, NotRun, Operator, PlanOptions, Queue, Shape};
 use crate::{resolve_operator, safety};
 
 /// The candidates, by queue.
@@ -147,47 +147,37 @@ impl Versions {
     }
 
     fn action(&self, topic: &str, queue: &Queue, options: &PlanOptions) -> Result<Action, Error> {
-        let recorded = |reason: &str| Ok(Action::Recorded { reason: reason.to_owned() });
-        match queue.not_run.as_deref() {
-            // The named version may be safe although the recorded one is not.
-            Some(NOT_REPLAY_SAFE) if self.named.contains_key(topic) => {}
-            Some(reason) => return recorded(reason),
+        let recorded = |reason| Ok(Action::Recorded { reason });
+        let chosen = self.named.get(topic).or(self.of_app.get(topic));
+        match &queue.not_run {
+            // The new version may be safe although the recorded one is not.
+            Some(NotRun::NotReplaySafe) if chosen.is_some() => {}
+            Some(reason) => return recorded(reason.clone()),
             None => {}
         }
         if options.recorded.iter().any(|name| self.is_step(name, topic, queue)) {
-            return recorded("--recorded");
-        }
-        if options.only_app.is_some() && !self.of_app.contains_key(topic) {
-            return recorded("not part of this version");
+            return recorded(NotRun::Named);
         }
         let is_known = !queue.operator.is_empty() && !queue.version.is_empty();
-        let operator = match (self.named.get(topic).or(self.of_app.get(topic)), &self.local) {
+        let operator = match (chosen, &self.local) {
             (Some(chosen), _) => chosen.clone(),
             (None, Some(local)) => only_local(topic, queue, local.get(topic).cloned().unwrap_or_default(), options)?,
             (None, None) if is_known => Operator::new(&queue.operator, &queue.version),
-            (None, None) => return recorded("its operator is unknown; name one with --operator"),
+            (None, None) => return recorded(NotRun::UnknownOperator),
         };
         if self.is_unsafe(&operator, topic) {
-            return recorded(NOT_REPLAY_SAFE);
+            return recorded(NotRun::NotReplaySafe);
         }
         let baseline = (options.baseline && is_known && queue.not_run.is_none()).then(|| queue.version.clone());
         Ok(Action::Run { operator: operator.name, version: operator.version, baseline })
     }
 
-    /// The steps without side effects that a release removes, or that the user of a set has named and no worker has.
-    pub(super) fn removed(
-        &self,
-        shape: &Shape,
-        actions: &BTreeMap<String, Action>,
-        options: &PlanOptions,
-    ) -> Vec<String> {
-        let is_removed = |(topic, queue): &(&String, &Queue)| match &actions[*topic] {
-            Action::Recorded { reason } if reason != EXCLUSIVE && reason != NOT_REPLAY_SAFE => {
-                let has_worker = self.live.iter().any(|it| self.is_step(&it.operator_type, topic, queue));
-                options.only_app.iter().flatten().any(|removed| removed == *topic)
-                    || (self.local.is_some() && reason.ends_with("--recorded") && !has_worker)
-            }
-            _ => false,
+    /// The steps of a set that the user has named as recorded, and that no worker has.
+    pub(super) fn removed(&self, shape: &Shape, actions: &BTreeMap<String, Action>) -> Vec<String> {
+        let is_removed = |(topic, queue): &(&String, &Queue)| {
+            self.local.is_some()
+                && matches!(actions[*topic], Action::Recorded { reason: NotRun::Named })
+                && !self.live.iter().any(|it| self.is_step(&it.operator_type, topic, queue))
         };
         shape.queues.iter().filter(is_removed).map(|(topic, _)| topic.clone()).collect()
     }
@@ -246,7 +236,7 @@ mod tests {
 
     fn shape() -> Shape {
         let queue = |name: &str| {
-            let not_run = (name == "rig").then(|| "exclusive".to_owned());
+            let not_run = (name == "rig").then_some(NotRun::Exclusive);
             (format!("{name}.jobs"), Queue { operator: name.into(), version: "1".into(), not_run, ..Queue::default() })
         };
         Shape { queues: ["chunk", "embed", "rig"].map(queue).into(), ..Shape::default() }

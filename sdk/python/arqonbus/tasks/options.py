@@ -82,7 +82,7 @@ class TaskOptions(QueueLimits, total=False):
     catch_up: CatchUp
     """What the schedule does about runs that it has missed."""
     replays: Literal["no", "also", "only"]
-    """Whether its workers take the jobs of replays. Default: `"no"`."""
+    """Whether its workers take the jobs of replays. Default: `"also"` for a `replay_safe` task of a named app."""
     replay_safe: bool
     """Whether a replay may run it. Use `False` if it sends mail, charges a card or writes to a database.
 

@@ -14,7 +14,7 @@ from ..worker.handlers import ANY_SCHEMA, schemas_of
 from ..worker.leases import labels_of
 from ..worker.operator import check_slot_count
 from ..worker.running import Run
-from ..worker.subscription import Registration, ServedQueue, Subscription
+from ..worker.subscription import REPLAY_UNSAFE, Registration, ServedQueue, Subscription
 from .handler import Handler
 from .options import Record, apply, check_attempts, subscribe_options
 from .origins import origin_of
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 Replays = Literal["no", "also", "only"]
 Queues = Mapping[Task[..., Any, Any], ServedQueue]
 
-REPLAY_UNSAFE_CAPABILITY = "replay-unsafe"
-"""Tells a pipeline replay to use the recorded results of a task."""
 THREAD_COUNT, COROUTINE_COUNT = 4, 32
+TASK_COUNT_MAX = 200
+"""Of a named app: the `APP_QUEUE_COUNT_MAX` of the bus."""
 
 
 def prepare(
@@ -41,6 +41,9 @@ def prepare(
     member: Member | None,
 ) -> Queues:
     """The queues of the tasks that a worker with these labels runs: of those in `names`, or else of all."""
+    if app.name and len(app.tasks) > TASK_COUNT_MAX:
+        problem = f"app {app.name} has {len(app.tasks)} tasks, the limit of a release is {TASK_COUNT_MAX}"
+        raise Invalid(f"{problem}; split it into several apps", "INVALID", field="task")
     names = app._full_names(names)
     for name in set(names) - app.tasks.keys():
         raise Invalid(f"there is no task {name}; the app has {', '.join(app.tasks)}", "INVALID", field="task")
@@ -108,23 +111,24 @@ def _fields(task: Task[..., Any, Any], parallelism: int, declared: list[str]) ->
         "stage": "staging",
         "hardware_profile": "cpu",
         "max_parallel_jobs": parallelism,
-        "capabilities": [REPLAY_UNSAFE_CAPABILITY] if task._options.get("replay_safe") is False else [],
+        "capabilities": [REPLAY_UNSAFE] if task._options.get("replay_safe") is False else [],
         "task_options": declared,
     }
     if task.app.name:
-        # With all queues of the app, a release can tell which workers are missing.
-        app_topics = ",".join(known.topic for known in task.app.tasks.values())
-        fields |= {"app": task.app.name, "app_queues": [(task.topic, task.name)], "app_topics": app_topics}
+        fields |= {"app": task.app.name, "app_queues": [(task.topic, task.name)]}
     return fields
 
 
 def open_run(app: App, queues: Queues, drain: Callable[[ServedQueue], float], *, is_background: bool) -> Run:
     """Registers the tasks, and starts leasing their jobs."""
     run = Run(app.bus._connection, is_background=is_background)
+    # With all queues of the app, a release can tell which workers are missing. One task of a process lists them.
+    app_topics = ",".join(task.topic for task in app.tasks.values()) if app.name else ""
     try:
         for queue in queues.values():
             fields = queue.default.registration.fields
-            presence = run.client.register_operator(host=socket.gethostname(), **fields).wait()
+            presence = run.client.register_operator(host=socket.gethostname(), app_topics=app_topics, **fields).wait()
+            app_topics = ""
             run_blocking(run.serve(blocking, queue, presence, drain(queue)))
     except BaseException:
         run.close_with_loop()

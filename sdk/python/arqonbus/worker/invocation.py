@@ -20,7 +20,7 @@ from ..runtime.effects import current_replay
 from ..runtime.process import exit_child
 from ..runtime.waiting import Wait, blocking
 from ..values import tables
-from .job import Execution, Retry, Stopped
+from .job import REFUSAL_HEADERS, Execution, Retry, Stopped
 
 if TYPE_CHECKING:
     from .running import Run
@@ -45,7 +45,7 @@ class Invocation:
         for attempt in attempts:
             execution = Execution(run, subscription, attempt, claim)
             if rejection := execution.rejection():
-                execution.fail(rejection)
+                execution.fail(rejection, REFUSAL_HEADERS.get(rejection))
             else:
                 self.executions.append(execution)
 

@@ -44,11 +44,15 @@ TRACEBACK_SIZE_MAX = 16 << 10
 """In bytes; a longer traceback loses its middle."""
 REPLAY_STEP_HEADER = "arqonbus-replay-step"
 NOT_REPLAY_SAFE = "the handler is not replay_safe, so the job was not run; use `arqon replay start --allow-effects`"
-"""A pipeline replay recognizes this error, and uses the job's recorded result."""
 REPLAY_SAFE_UNDECLARED = (
     "replay_safe is not declared for this handler, so the job was not run; pass replay_safe=True if it has no external "
     "side effects, or use `arqon replay start --allow-effects`"
 )
+REFUSAL_HEADERS = {
+    NOT_REPLAY_SAFE: {"arqonbus-replay-refused": "unsafe"},
+    REPLAY_SAFE_UNDECLARED: {"arqonbus-replay-refused": "undeclared"},
+}
+"""By rejection. They tell a pipeline replay that the job was not run."""
 
 
 class Retry(Exception):

@@ -79,7 +79,7 @@ class Run:
             group=default.group,
             parallelism=1 if default.is_exclusive else registration.slot_count,
             lease=seconds(options.get("lease", LEASE)),
-            replays=options.get("replays", "no"),
+            replays=default.replays,
             labels=[*registration.labels, *options.get("labels", ())],
             schemas=queue.declared_schemas(),
             handler=default.settings(""),

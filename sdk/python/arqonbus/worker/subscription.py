@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 JOB_TIMEOUT = 3_600.0
 BACKOFF, BACKOFF_MAX = 1.0, 60.0
 LINGER = 0.01
+REPLAY_UNSAFE = "replay-unsafe"
+"""The capability that tells a pipeline replay to use the recorded results of a task."""
 
 Callee = Callable[[list["Execution"]], Any]
 """Runs user code for one job or a batch. On an event loop, it returns an awaitable."""
@@ -84,6 +86,9 @@ class Subscription:
         """0 if the handler takes single jobs."""
         self.linger = seconds(options.get("linger", LINGER))
         self.replay_safe: bool | None = options.get("replay_safe")
+        # A release needs no worker of a task that has registered as unsafe.
+        is_needed = self.replay_safe is not None and REPLAY_UNSAFE not in registration.fields.get("capabilities", ())
+        self.replays: str = options.get("replays", "also" if self.app_version and is_needed else "no")
         self.has_tracebacks: bool = options.get("tracebacks", True)
         self.captures_logging: bool = options.get("capture_logging", False)
         self.last_warning = ("", 0.0)

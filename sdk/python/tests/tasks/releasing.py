@@ -24,7 +24,7 @@ class Deployment:
         self.stack = stack
         self.bus = stack.enter_context(local.connect())
 
-    def start(self, version, define, replays="also", **options):
+    def start(self, version, define, replays=None, **options):
         app = App(self.name, version=version, **options)
         app.bus = self.bus
         define(app)

@@ -91,24 +91,6 @@ def test_an_upgrade_needs_declarations_and_says_when_the_old_workers_can_stop(sh
     assert "has since been replaced" in shop.release("1")[1]["reason"]
 
 
-def test_a_candidate_is_compared_only_with_the_live_version(shop):
-    first = go_live(shop, lambda mail, n: 1)
-    shop.start("2", tasks(shop, lambda mail, n: 2), replay_safe=True)
-    shop.write_file('if = "data.changed_rate <= 1.0"')
-    assert shop.release("2")[0] == 0
-    shop.write_file("")
-    shop.start("3", tasks(shop, lambda mail, n: 1), replay_safe=True)
-    code, document = shop.release("3")
-    assert code == 1
-    assert "the live version has too few results" in document["reason"]
-    shop.local.run("app", "replay", f"{shop.name}@3")
-    assert "the live version has too few results" in shop.arqon("app", "promote", f"{shop.name}@3")[2]
-    run(shop, first, 3)
-    code, document = shop.release("3")
-    assert code == 3
-    assert "3 of 3 jobs have different results" in document["reason"]
-
-
 def test_an_upgrade_without_a_step_to_run_needs_the_file(shop):
     go_live(shop, replay_safe=False)
     shop.start("2", tasks(shop, hand_over), replay_safe=False)

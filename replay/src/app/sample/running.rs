@@ -1,0 +1,168 @@
+//! Runs the replays of a release. It continues those of an earlier run, and deletes those that no release needs.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use arqon_admin::{Control, Error, Progress, counted};
+use arqon_proto::wire::{self, AppPhase, ReplayChange, ReplayDriver, ReplayPhase};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+use super::{RETRY_DELAY, Sampler};
+use crate::app::status::{has_workers, record};
+use crate::pipeline::{Plan, submit, unplanned_queues};
+use crate::{Replay, until_done};
+
+/// Each may run two versions of a shared step, and a queue has at most `RUNNING_REPLAY_COUNT_MAX` replays.
+const CONCURRENT_COUNT: usize = 3;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The replays of the app's releases, oldest first.
+type Known = Vec<(Replay, Plan)>;
+
+impl Sampler<'_> {
+    /// Runs the plans to their end.
+    ///
+    /// # Errors
+    /// A replay cannot be started, or is cancelled.
+    pub async fn run(&self, plans: Vec<Plan>) -> Result<Vec<(Replay, Plan)>, Error> {
+        let mut control = self.connect.control().await?;
+        let mut known = Known::new();
+        let digest = self.workers_digest();
+        for (replay, plan) in self.list(&mut control).await? {
+            match self.is_obsolete(&replay, &plan, &plans, &digest) {
+                true => delete(&mut control, &replay).await?,
+                false => known.push((replay, plan)),
+            }
+        }
+        let known = Mutex::new(known);
+        let runs = Vec::from_iter(plans.into_iter().map(|plan| Box::pin(self.run_plan(control.clone(), plan, &known))));
+        let mut done: Known = stream::iter(runs).buffer_unordered(CONCURRENT_COUNT).try_collect().await?;
+        done.sort_by(|one, other| one.0.spec.source.cmp(&other.0.spec.source));
+        Ok(done)
+    }
+
+    async fn list(&self, control: &mut Control) -> Result<Known, Error> {
+        let is_own = |plan: &Plan| !plan.workers.is_empty() && plan.app.split('@').next() == Some(&self.app.name);
+        let replays = Replay::list(control, self.progress).await?.into_iter();
+        let mut known =
+            Vec::from_iter(replays.filter_map(|replay| replay.plan().filter(is_own).map(|it| (replay, it))));
+        known.sort_by_key(|(replay, _)| replay.state.number);
+        Ok(known)
+    }
+
+    /// Whether its version's workers are gone or have changed, or it was interrupted and is not continued now.
+    fn is_obsolete(&self, replay: &Replay, plan: &Plan, plans: &[Plan], digest: &str) -> bool {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let driven_ms = replay.state.driver.as_ref().map_or(replay.state.created_ms, |driver| driver.time_ms);
+        let is_interrupted = !replay.has_ended() && driven_ms + ReplayDriver::LEASE_MS < now_ms;
+        if is_interrupted && !plans.iter().any(|wanted| self.covers(plan, wanted)) {
+            return true;
+        }
+        let version = self.app.versions.iter().find(|it| record(it).version == replay.spec.version);
+        version.is_none_or(|version| match record(version).phase() {
+            AppPhase::Live | AppPhase::Canary => false,
+            _ if replay.spec.version == self.version => {
+                self.settings.starts_over || plan.workers != digest || plan.live.as_deref() != Some(self.live())
+            }
+            _ => !has_workers(version),
+        })
+    }
+
+    /// Whether the replay of `known` does for `wanted`, whose sample has moved with the newer jobs.
+    fn covers(&self, known: &Plan, wanted: &Plan) -> bool {
+        let size = |plan: &Plan| plan.selection.as_ref().map(|selection| selection.limit_jobs);
+        let can_rerun = |topic| known.shape.queues.get(topic).is_some_and(|queue: &_| queue.can_rerun);
+        (&known.app, &known.shape.source, known.has_baseline)
+            == (&wanted.app, &wanted.shape.source, wanted.has_baseline)
+            && size(known) == size(wanted)
+            && known.shape.job_count >= self.settings.min_jobs.min(wanted.shape.job_count)
+            && wanted.steps.iter().all(|(topic, action)| known.steps.get(topic) == Some(action))
+            && wanted.removed.iter().all(|topic| known.removed.contains(topic))
+            && wanted.shape.queues.iter().all(|(topic, queue)| !queue.can_rerun || can_rerun(topic))
+    }
+
+    async fn run_plan(
+        &self,
+        mut control: Control,
+        mut plan: Plan,
+        known: &Mutex<Known>,
+    ) -> Result<(Replay, Plan), Error> {
+        loop {
+            let replay;
+            // The lock keeps two starts from getting the same name.
+            (replay, plan) = self.find_or_start(&mut control, plan, &mut *known.lock().await).await?;
+            let replay = self.wait(&mut control, replay, &plan).await?;
+            let unplanned = unplanned_queues(&self.client, &replay).await?;
+            if unplanned.is_empty() {
+                return Ok((replay, plan));
+            }
+            for topic in unplanned {
+                self.notify(format!("{} has also reached {topic}, and starts over with it", replay.spec.name));
+                self.add_step(&mut plan, &topic).await?;
+            }
+            delete(&mut control, &replay).await?;
+        }
+    }
+
+    async fn find_or_start(
+        &self,
+        control: &mut Control,
+        plan: Plan,
+        known: &mut Known,
+    ) -> Result<(Replay, Plan), Error> {
+        loop {
+            let is_same = |(replay, it): &(Replay, Plan)| {
+                replay.state.phase() != ReplayPhase::Cancelled && self.covers(it, &plan)
+            };
+            if let Some(index) = known.iter().rposition(is_same) {
+                return Ok(known.remove(index));
+            }
+            match submit(control, &plan, wire::ReplaySpec::default()).await {
+                // Another run of the release has taken the name.
+                Err(error) if error.code() == "ALREADY_EXISTS" => sleep(RETRY_DELAY).await,
+                started => return Ok((started?, plan)),
+            }
+            *known = self.list(control).await?;
+        }
+    }
+
+    async fn wait(&self, control: &mut Control, replay: Replay, plan: &Plan) -> Result<Replay, Error> {
+        let name = &replay.spec.name;
+        let jobs = counted(plan.shape.job_count, "job");
+        let state = if replay.has_ended() { "has already replayed" } else { "replays" };
+        self.notify(format!("{name} {state} {jobs} of {}", plan.shape.source));
+        let report = async {
+            loop {
+                sleep(PROGRESS_INTERVAL).await;
+                if let Ok(now) = Replay::describe(control, name).await {
+                    self.notify(format!("{name}: {} of {jobs} done", now.completion().0));
+                }
+            }
+        };
+        let mut done = tokio::select! {
+            done = until_done(self.connect, std::slice::from_ref(&replay), self.progress) => done?,
+            never = report => never,
+        };
+        Ok(done.pop().unwrap_or(replay))
+    }
+
+    fn notify(&self, text: String) {
+        (self.progress)(Progress::Notice(text));
+    }
+}
+
+/// Also if it is still running, or another release has just deleted it.
+async fn delete(control: &mut Control, replay: &Replay) -> Result<(), Error> {
+    let name = &replay.spec.name;
+    for change in (!replay.has_ended()).then_some(ReplayChange::Cancel).into_iter().chain([ReplayChange::Delete]) {
+        let request = control.request(wire::ChangeReplayRequest { name: name.clone(), change: change.into() });
+        match control.client().change_replay(request).await {
+            Err(status) if status.code() != tonic::Code::NotFound => {
+                return Err(Error::from(status).at(format!("cannot delete the replay {name} of an earlier release")));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
