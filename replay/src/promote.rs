@@ -1,7 +1,7 @@
 //! The one promotion of an app or an operator: gate, verdict, workers and manifests. Only the last request differs.
 //!
 //! The replays are judged here, in the client. The server stores the verdict, refuses a version that was refused, and
-//! checks workers, approvals and a canary's limits.
+//! checks workers, labels, approvals and a canary's limits.
 
 mod operator;
 mod retire;
@@ -168,26 +168,24 @@ impl Candidate {
             None => self.decide(control, options, progress).await?,
             Some(_) => Judgement::default(),
         };
-        let listed = list_promotions(control, "").await?;
-        let queues = self.promotions(&listed.promotions, options);
+        let earlier = list_promotions(control, "").await?.promotions;
+        let queues = self.promotions(&earlier, options);
         let mut admission = Admission { queues, verdict: self.verdict(Some(&judgement), options) };
         if judgement.decision() != Decision::Pass && options.overrides.is_none() {
             // What else is wrong would only show at the next attempt.
-            let other =
-                self.try_out(control, &self.unjudged(admission, options), &listed, options, &|_| {}).await.err();
+            let other = self.try_as_passed(control, admission.queues, options).await.err();
             let other = other.map(|error| format!(". Also, {error}")).unwrap_or_default();
             let message = format!("verdict {}: {judgement}{other}", judgement.decision().label());
             return Err(PromoteError::new(message, Obstacle::Findings(judgement)));
         }
-        self.try_out(control, &admission, &listed, options, progress).await?;
+        self.try_out(control, &admission, options, progress).await?;
         let unchecked = options.without_replay.iter().map(|topic| format!("{topic}: its results are not checked"));
         unchecked.for_each(|warning| progress(Progress::Warning(warning)));
-        // A manifest implies a promotion, so it is recorded last, and not for a repeat.
+        // Manifests come last, so that an attempt which is refused or repeated records none.
         for diff in &self.compared {
             let source = &diff.replay.spec.source;
             caveats(&diff.summary).for_each(|caveat| progress(Progress::Warning(format!("{source}: {caveat}"))));
-            let is_new =
-                |it: &Promotion| !last_promotion(&listed.promotions, it).is_some_and(|last| last.has_effect_of(it));
+            let is_new = |it: &Promotion| !last_promotion(&earlier, it).is_some_and(|last| last.has_effect_of(it));
             let own = admission.queues.iter_mut().filter(|it| it.replay == diff.replay.id() && is_new(it));
             let own = Vec::from_iter(own);
             if !options.dry_run && !own.is_empty() {
@@ -208,9 +206,8 @@ impl Candidate {
     ) -> Result<(), PromoteError> {
         self.check_exceptions(options)?;
         self.check_queues(options)?;
-        let listed = list_promotions(control, "").await?;
-        let admission = Admission { queues: self.promotions(&listed.promotions, options), verdict: None };
-        Ok(self.try_out(control, &self.unjudged(admission, options), &listed, options, &|_| {}).await?)
+        let queues = self.promotions(&list_promotions(control, "").await?.promotions, options);
+        Ok(self.try_as_passed(control, queues, options).await?)
     }
 
     /// Asks the gate. A failure is stored as a refusal, and so is a pass of a running canary, which may end one.
@@ -264,10 +261,15 @@ impl Candidate {
         })
     }
 
-    /// `admission` as if the gate had passed on any number of jobs.
-    fn unjudged(&self, admission: Admission, options: &PromoteOptions) -> Admission {
-        let pass = Judgement { job_count: u64::MAX, ..Judgement::default() };
-        Admission { verdict: self.verdict(Some(&pass), options), ..admission }
+    /// Whether the last request would be accepted if the gate passed.
+    async fn try_as_passed(
+        &self,
+        control: &mut Control,
+        queues: Vec<Promotion>,
+        options: &PromoteOptions,
+    ) -> Result<(), Error> {
+        let verdict = self.verdict(Some(&Judgement { job_count: u64::MAX, ..Judgement::default() }), options);
+        self.try_out(control, &Admission { queues, verdict }, options, &|_| {}).await
     }
 
     /// The promotion of each queue, with the newest replay that has run it.
@@ -287,7 +289,8 @@ impl Candidate {
             };
             // The server retires an app's live version.
             let producers = diff.filter(|_| !queue.is_live).map(|diff| diff.producers(&queue.topic));
-            retire::complete(&mut promotion, self, producers, earlier);
+            let earlier = Vec::from_iter(earlier.iter().filter(|it| it.topic == queue.topic).cloned());
+            retire::complete(&mut promotion, self, producers, &earlier);
             promotions.push(promotion);
         }
         promotions
@@ -298,14 +301,13 @@ impl Candidate {
         &self,
         control: &mut Control,
         admission: &Admission,
-        listed: &wire::ListPromotionsResponse,
         options: &PromoteOptions,
         progress: ProgressFn<'_>,
     ) -> Result<(), Error> {
         if self.is_app() {
             self.change_app(control, admission.clone(), options, true).await.map(drop)
         } else {
-            operator::check(control, self, admission, &listed.promotions, options, progress).await
+            operator::check(control, self, admission, options, progress).await
         }
     }
 }

@@ -78,12 +78,9 @@ pub async fn promote(
         let is_new = running.is_none_or(|before| (before.share, before.limits) != (changed.share, changed.limits));
         return Ok(Promoted { promotion: changed.promotion().clone(), is_new, canary: Some(changed), rule_warnings });
     }
-    if let Some(running) = running {
-        let checked = retire::check_labels(control, name, &promotion, &promotions, &running.pools).await;
-        checked.map_err(|error| error.at(format!("cannot promote {}", candidate.name())))?;
-        if request.score.is_some() || request.limits.is_some_and(|limits| limits != wire::CanaryLimits::default()) {
-            change_canary(control, wire::ChangeCanaryRequest { share: running.share, ..request }).await?;
-        }
+    let has_limits = request.score.is_some() || request.limits.is_some_and(|it| it != wire::CanaryLimits::default());
+    if let Some(running) = running.filter(|_| has_limits) {
+        change_canary(control, wire::ChangeCanaryRequest { share: running.share, ..request }).await?;
     }
     let is_new = last.is_none_or(|last| !last.has_effect_of(&promotion));
     let promotion = submit(control, promotion, verdict, false).await?;
@@ -93,12 +90,11 @@ pub async fn promote(
     Ok(Promoted { promotion, is_new, canary, rule_warnings })
 }
 
-/// Stands in for the dry run that the server offers only for apps, and checks the versions to retire.
+/// Checks the versions to retire. The server offers a dry run only for apps, so this also checks its usual objections.
 pub(super) async fn check(
     control: &mut Control,
     candidate: &Candidate,
     Admission { queues, verdict }: &Admission,
-    earlier: &[Promotion],
     options: &PromoteOptions,
     progress: ProgressFn<'_>,
 ) -> Result<(), Error> {
@@ -107,18 +103,16 @@ pub(super) async fn check(
     if last.is_refusal() && options.overrides.is_none() && verdict.as_ref().is_some_and(|it| !it.outweighs(last)) {
         return Err(Error::failed(last.refusal()));
     }
-    let name = &diff.replay.spec.name;
-    let workers = promoted_replay(control, name).await?.operators;
+    let workers = promoted_replay(control, &diff.replay.spec.name).await?.operators;
     if workers.is_empty() {
         return Err(Error::failed("none of its workers is running, so jobs would not be processed; start one first"));
     }
     require_approval(control, &workers).await?;
-    let earlier = Vec::from_iter(earlier.iter().filter(|it| it.topic == promotion.topic).cloned());
+    let earlier = list_promotions(control, &promotion.topic).await?.promotions;
     let producers = diff.producers(&promotion.topic);
     let retirement = retire::Retirement { promotion, producers, known: &candidate.operators, earlier: &earlier };
     retirement.check().map_err(Error::failed)?.into_iter().for_each(|warning| progress(Progress::Warning(warning)));
-    // During a canary, the old version keeps the jobs that only it can run.
-    if options.is_trial() { Ok(()) } else { retire::check_labels(control, name, promotion, &earlier, &[]).await }
+    Ok(())
 }
 
 /// If the approvals cannot be listed, the server decides.

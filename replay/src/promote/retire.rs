@@ -1,25 +1,21 @@
-//! The versions that a promotion retires, and whether that leaves jobs without a worker.
+//! The versions that a promotion retires.
 
 use std::collections::BTreeSet;
 
-use arqon_admin::{Control, Error};
-use arqon_proto::wire::{
-    self, OperatorRegistration, OperatorStatus, Promotion, RetiredOperator, WorkerLabels, WorkerPool,
-};
+use arqon_proto::wire::{OperatorRegistration, OperatorStatus, Promotion, RetiredOperator};
 
 use super::last_promotion;
 use crate::candidate::Candidate;
 use crate::safety;
 
 /// Sets what `promotion` retires, unless the caller has: the last promoted version, the `producers` of the original results
-/// that still get jobs, and for an app the operators of the same type that have none.
+/// that still get jobs, and for an app the operators of the same type that have none. `earlier` has the topic's promotions.
 pub(super) fn complete(
     promotion: &mut Promotion,
     candidate: &Candidate,
     producers: Option<&BTreeSet<(String, String)>>,
     earlier: &[Promotion],
 ) {
-    let earlier = &Vec::from_iter(earlier.iter().filter(|it| it.topic == promotion.topic).cloned());
     if promotion.retires.is_empty() {
         let name = &promotion.operator_type;
         let active = producers.into_iter().flatten().filter(|(id, it)| Promotion::admit(earlier, name, id, it, true));
@@ -33,61 +29,6 @@ pub(super) fn complete(
         let retirement = Retirement { promotion, producers, known: &candidate.operators, earlier };
         promotion.retired_operators = retirement.other_operators();
     }
-}
-
-/// The labels that the jobs of `topic` need, and those of its workers.
-pub(super) async fn describe_labels(control: &mut Control, replay: &str, topic: &str) -> Result<wire::Replay, Error> {
-    let request =
-        wire::DescribeReplayRequest { name: replay.to_owned(), with_labels: true, labels_of: topic.to_owned() };
-    let request = control.request(request);
-    Ok(control.client().describe_replay(request).await?.into_inner())
-}
-
-/// Checks that no retained job needs labels that only a retired version has. `earlier` has the topic's promotions, oldest
-/// first, and `pools` are those of a running canary.
-pub(super) async fn check_labels(
-    control: &mut Control,
-    replay: &str,
-    promotion: &Promotion,
-    earlier: &[Promotion],
-    pools: &[WorkerPool],
-) -> Result<(), Error> {
-    let reason = match describe_labels(control, replay, &promotion.topic).await {
-        Err(error) if error.code() == "TARGET_NOT_FOUND" && !pools.is_empty() => missing_labels(pools),
-        described => unmet_needs(&described?, promotion, earlier),
-    };
-    reason.map_or(Ok(()), |reason| Err(Error::failed(reason)))
-}
-
-/// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
-fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
-    let offered = |pool: &WorkerPool| {
-        Vec::from_iter(pool.labels.iter().filter(|it| !it.starts_with(arqon_proto::SCHEMA_LABEL_PREFIX)).cloned())
-    };
-    let is_covered =
-        |old: &Vec<String>| pools.iter().any(|new| new.canary && old.iter().all(|it| new.labels.contains(it)));
-    let labels = pools.iter().map(offered).find(|labels| !is_covered(labels))?.join(",");
-    Some(format!("only the old version has workers with the labels {labels}; start one, or promote a new replay"))
-}
-
-fn unmet_needs(described: &wire::Replay, promotion: &Promotion, earlier: &[Promotion]) -> Option<String> {
-    let wire::Replay { needs, labels, .. } = described;
-    let later = [earlier, std::slice::from_ref(promotion)].concat();
-    let serves = |worker: &WorkerLabels, promotions: &[Promotion]| {
-        let at_first = worker.replays() != wire::WorkReplays::Only;
-        Promotion::admit(promotions, &worker.operator_type, &worker.operator_id, &worker.version, at_first)
-    };
-    needs.iter().find_map(|needs| {
-        let able = || labels.iter().filter(|worker| worker.meet(needs));
-        let retired = able().find(|worker| serves(worker, earlier) && !serves(worker, &later))?;
-        (!able().any(|worker| worker.live && serves(worker, &later))).then(|| {
-            format!(
-                "some jobs of {} need {needs}, and only {}@{}, which would be retired, has such workers; start a \
-                 worker of version {} with these labels first",
-                promotion.topic, retired.operator_type, retired.version, promotion.version
-            )
-        })
-    })
 }
 
 /// What is known about the old versions before `promotion` is submitted.

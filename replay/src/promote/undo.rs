@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use super::list_promotions;
 use super::operator::{change_canary, find_promotion, last_canary, submit};
-use super::retire::describe_labels;
 use crate::promotion_document;
 
 /// A promotion that was undone.
@@ -69,7 +68,10 @@ fn queue_state(Promotion { topic, retires, .. }: &Promotion, served_by: Option<&
 async fn serving_versions(control: &mut Control, name: &str, undone: &Promotion) -> Option<Vec<String>> {
     let wire::ListPromotionsResponse { promotions, canaries, .. } =
         list_promotions(control, &undone.topic).await.ok()?;
-    let workers = describe_labels(control, name, &undone.topic).await.ok()?.labels;
+    let request =
+        wire::DescribeReplayRequest { name: name.to_owned(), with_labels: true, labels_of: undone.topic.clone() };
+    let request = control.request(request);
+    let workers = control.client().describe_replay(request).await.ok()?.into_inner().labels;
     let serves = |WorkerLabels { operator_type, operator_id, version, live, .. }: &WorkerLabels, at_first: bool| {
         let is_replaced = undone.retired_operators.iter().any(|it| it.operator_id == *operator_id);
         let mut aborted = canaries.iter().filter(|it| it.is_aborted()).map(wire::Canary::promotion);

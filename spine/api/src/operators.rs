@@ -47,7 +47,7 @@ impl OperatorApi {
     /// Promotes an operator version to take over from other versions, or undoes the last promotion.
     ///
     /// # Errors
-    /// VALIDATION_ERROR: that version has no live worker or lacks a required approval, or there is no promotion to undo;
+    /// VALIDATION_ERROR: that version lacks a live worker, labels or a required approval, or there is no promotion to undo;
     /// TARGET_NOT_FOUND; UPGRADE_UNFINISHED.
     pub async fn promote(
         &self,
@@ -67,6 +67,9 @@ impl OperatorApi {
         let last = of_tenant.filter(|known| has_same_topic_and_operator(known, &promotion)).last().cloned();
         if !undo {
             self.check_workers(session, &mut promotion)?;
+            if !last.as_ref().is_some_and(|last| last.has_effect_of(&promotion)) {
+                Box::pin(self.check_labels(&session.tenant, &promotion, &[])).await?;
+            }
             if let Some(running) = published.state.canary(&session.tenant, &promotion).filter(|it| it.is_running()) {
                 self.canaries.require_within_limits(running).await?;
             }

@@ -67,7 +67,10 @@ impl Change<'_> {
             }
         };
         if self.request.change() == AppChange::Promote && version.replaces != version.version {
-            let checks = Vec::from_iter(version.queues.iter().map(|queue| self.check_labels(queue)));
+            let others = Vec::from_iter(self.workers.versions());
+            let checks = Vec::from_iter(
+                version.queues.iter().map(|queue| self.api.check_labels(&self.app.tenant, queue, &others)),
+            );
             try_join_all(checks).await?;
             version.queues.iter_mut().for_each(|queue| self.add_earlier_settings(queue));
         }
