@@ -449,7 +449,7 @@ def test_the_undo_of_a_first_version_gives_no_jobs_to_an_unreleased_one(team, ca
     assert job.result(TIMEOUT).operator_version == "3"
 
 
-def test_the_undo_of_an_unpromoted_version_refuses_it_until_an_administrator_overrides_that(team):
+def test_the_undo_of_an_unpromoted_version_refuses_it_until_an_administrator_overrides_that(team, tmp_path):
     team.deploy("1", {"task": same})
     team.run("promote", "1")
     team.deploy("2", {"task": same})
@@ -464,10 +464,11 @@ def test_the_undo_of_an_unpromoted_version_refuses_it_until_an_administrator_ove
         f"--permission={it}" for it in (f"admin:{team.name}-task.*", f"read:{team.name}-task.*", "read:operators")
     ]
     key = f"--key={team.local.info['data']}/token.pem"
-    token = "--token=" + team.local.run("token", key, "--tenant=local", "--subject=ci", *grants).strip()
+    token = tmp_path / "token"
+    token.write_text(team.local.run("token", key, "--tenant=local", "--subject=ci", *grants))
     override = ["app", "promote", f"{team.name}@2", unchecked, f"--override={team.name}@2"]
     for command in override, ["app", "forget", team.name, "--yes"]:
         with pytest.raises(BusError, match="does not allow admin:operators"):
-            team.local.run(*command, token)
+            team.local.run(*command, "--token-file", token)
     team.local.run(*override)
     assert (team.served_by("task"), team.status("2")["verdict"]["outcome"]) == ("2", "overridden")
