@@ -9,17 +9,24 @@ use serde_json::{Value, json};
 /// # Errors
 /// The control plane is unreachable or rejects the request.
 pub async fn record(control: &mut Control, verdict: VersionVerdict, progress: ProgressFn<'_>) -> Result<(), Error> {
-    let warning = format!("the cluster does not keep the verdict on {} until its upgrade is finished", verdict.name());
+    let warning = not_kept(&verdict);
     let request = control.request(RecordVerdictRequest { verdict: Some(verdict) });
     match control.client().record_verdict(request).await {
         Ok(_) => {}
-        Err(status) if status.code() == tonic::Code::Unimplemented => progress(Progress::Warning(warning)),
+        Err(status) if status.code() == tonic::Code::Unimplemented => progress(warning),
         Err(status) => match Error::from(status) {
-            error if error.code() == "UPGRADE_UNFINISHED" => progress(Progress::Warning(warning)),
+            error if error.code() == "UPGRADE_UNFINISHED" => progress(warning),
             error => return Err(error),
         },
     }
     Ok(())
+}
+
+pub(crate) fn not_kept(verdict: &VersionVerdict) -> Progress {
+    Progress::Warning(format!(
+        "the cluster does not keep the verdict on {} until its upgrade is finished",
+        verdict.name()
+    ))
 }
 
 /// A verdict as JSON.

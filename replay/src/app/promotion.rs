@@ -104,7 +104,11 @@ impl Candidate {
             return Ok(unchanged(self.app.unserved.clone()));
         }
         let admission = self.admit(control, options, progress).await?;
+        let has_verdict = admission.verdict.is_some();
         let change = Change::new(self.change_app(control, admission, options, options.dry_run).await?, released_text);
+        if has_verdict && change.status.verdict(&self.version).is_none() {
+            progress(crate::verdict::not_kept(&self.last_verdict));
+        }
         if options.dry_run {
             return Ok(Change { message: format!("{} passes all checks", self.name()), ..unchanged(change.unserved) });
         }

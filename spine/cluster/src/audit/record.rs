@@ -63,7 +63,14 @@ impl AuditRecord {
         let is_rejected = matches!(outcome, Outcome::Denied | Outcome::Failed);
         let size_max = if is_rejected { REJECTED_PARAMETERS_SIZE_MAX } else { PARAMETERS_SIZE_MAX };
         let parameters = match change.parameters.to_string() {
-            text if text.len() > size_max => json!({ "truncated": truncated(&text, size_max) }),
+            text if text.len() > size_max => {
+                let mut kept = json!({ "truncated": truncated(&text, size_max) });
+                // The queues of a large app must not hide a hotfix or an override.
+                if let Some(verdict) = change.parameters.get("verdict").filter(|_| !is_rejected) {
+                    kept["verdict"] = json!({ "outcome": verdict["outcome"], "reason": verdict["reason"] });
+                }
+                kept
+            }
             _ => change.parameters,
         };
         let error = status.err().map(wire::Error::from);
