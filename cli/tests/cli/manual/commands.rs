@@ -22,6 +22,7 @@ const TESTED_ELSEWHERE: &[(&str, &[&str])] = &[
     ("sdk/browser/tests/page.test.ts", &["browser"]),
     ("sdk/python/tests/tasks/test_app_guide.py", &["apps"]),
     ("sdk/python/tests/tasks/test_evaluation_sets.py", &["evaluation-sets"]),
+    ("sdk/python/tests/tasks/test_frameworks_guide.py", &["python-frameworks"]),
     (
         "sdk/python/tests/test_docs.py",
         &[
