@@ -8,7 +8,7 @@ import os
 import sys
 from abc import ABC, abstractmethod
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -299,18 +299,19 @@ class SweepBase(ABC):
         if outcome := handle.sweep_result().start(self._mailbox, job.number):
             self._ready.append((job.number, outcome))
 
-    async def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> None:
+    def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> Awaitable[None] | None:
+        """Ends a job that has succeeded in this sweep. For any other, returns what is left to do."""
         job.has_outcome = True
         try:
             answer: Any = (outcome.get(), job.awaited_run) if job.awaited_run else outcome.get()
             (ended, version), earlier_run = answer
         except Invalid as problem:
             self._end(job, None, problem)
-            return
+            return None
         if earlier_run or self._awaits_version or isinstance(ended, str) or ended.job_error is not None:
-            await self._on_end(job, ended, version, earlier_run)
-        else:
-            self._end(job, ended, None, version)
+            return self._on_end(job, ended, version, earlier_run)
+        self._end(job, ended, None, version)
+        return None
 
     async def _on_end(
         self, job: SweepJob, ended: _core.Event | str, version: str | None, earlier_run: tuple[int, int] | None
@@ -498,11 +499,9 @@ class SweepBase(ABC):
             return run.final_state in FAILED or self._operator_version not in (None, run.operator_version)
         return run.state in FAILED
 
-    def _count_version(self, version: str) -> None:
-        """Warns once for each operator version that differs from the expected one, or from those of earlier results."""
-        is_new = version not in self.operator_versions
-        self.operator_versions[version] += 1
-        if not is_new or version == self._expected_version:
+    def _check_version(self, version: str) -> None:
+        """Warns of a new operator version that differs from the expected one, or from those of earlier results."""
+        if version == self._expected_version:
             return
         sweep = f"a sweep on {self.topic}" if self._name is None else f"sweep {self._name!r} on {self.topic}"
         if self._expected_version is not None:
@@ -518,9 +517,12 @@ class SweepBase(ABC):
         self._points[job.number] = point
         self._arrived.append(point)
         if error is None and version is not None:
-            self._count_version(version)
+            self.operator_versions[version] = count = self.operator_versions.get(version, 0) + 1
+            if count == 1:
+                self._check_version(version)
         self._line.count += 1
-        self._line.failed += error is not None
+        if error is not None:
+            self._line.failed += 1
         if self._bar is not None:
             self._bar.update(1)
 
@@ -553,7 +555,8 @@ class SweepBase(ABC):
         while self._ready:
             number, outcome = self._ready.popleft()
             try:
-                await self._on_outcome(self._waiting.pop(number), outcome)
+                if (rest := self._on_outcome(self._waiting.pop(number), outcome)) is not None:
+                    await rest
             except BusError as problem:
                 if self._name is None:
                     problem.add_note(REPEAT_NOTE)

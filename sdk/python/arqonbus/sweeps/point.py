@@ -13,7 +13,7 @@ from ..values import codec
 T = TypeVar("T")
 
 
-@dataclass(frozen=True)
+@dataclass
 class SweepPoint:
     """One parameter set and the outcome of its job."""
 

@@ -120,7 +120,7 @@ def _later_step(ended: JobHandle) -> JobHandle | None:
     return None if step.location == ended.location else JobHandle(step)
 
 
-@dataclass(frozen=True, repr=False)
+@dataclass(repr=False)
 class Call(Generic[R_co]):
     """A job that is not submitted yet, from `Task.call` or `Task.join`. A task that returns it hands over to it."""
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
+from types import CoroutineType
 from typing import Any, TypeVar
 
 from .. import _core
@@ -50,6 +51,8 @@ STEP_POLL_MIN, STEP_POLL_MAX = 0.05, 30.0
 
 Input = Arguments | _core.NewEvent | Retry
 """The arguments of a job, or how it ends without a call."""
+Inputs = Input | list[Input]
+"""A list for a batch."""
 
 
 class Handler:
@@ -67,56 +70,53 @@ class Handler:
         return self._call_async if self.is_async else partial(_in_thread, self._call)
 
     def _call(self, executions: list[Execution]) -> object:
-        inputs = self._inputs(executions)
         first, value = executions[0], None
-        if (arguments := self._arguments_of(inputs)) is not None:
+        inputs = self._inputs(executions) if self._is_batched else self._input(first)
+        if (arguments := inputs if isinstance(inputs, dict) else self._columns(inputs)) is not None:
             try:
                 value = self._signature.call(self._function, arguments)
-                if inspect.iscoroutine(value):
+                if type(value) is CoroutineType:
                     value = run_returned(value)
             except ResultDiscarded as discarded:
-                return self._discard(inputs, discarded.end)
+                return _discard(inputs, discarded.end)
             # A job that fails for a refused event must not hand over.
             if first.sends is not None:
                 run_blocking(first.sends.confirm(blocking))
-        return self._ends(executions, inputs, value)
+        return self._result(first, value) if isinstance(inputs, dict) else self._ends(executions, inputs, value)
 
     async def _call_async(self, executions: list[Execution]) -> object:
         """Joins and handovers block, so they get a thread."""
         first, value = executions[0], None
         may_join = self._is_batched or first.job.event._header(JOIN_HEADER) is not None
-        inputs = await _in_thread(self._inputs, executions) if may_join else self._inputs(executions)
-        if (arguments := self._arguments_of(inputs)) is not None:
+        inputs = await _in_thread(self._inputs, executions) if may_join else self._input(first)
+        if (arguments := inputs if isinstance(inputs, dict) else self._columns(inputs)) is not None:
             try:
                 value = await self._signature.call(self._function, arguments)
             except ResultDiscarded as discarded:
-                return self._discard(inputs, discarded.end)
+                return _discard(inputs, discarded.end)
             if first.sends is not None:
                 await first.sends.confirm(outcome)
         if self._is_batched or isinstance(value, Call):
             return await _in_thread(self._ends, executions, inputs, value)
         return self._ends(executions, inputs, value)
 
-    def _inputs(self, executions: Sequence[Execution]) -> list[Input]:
-        inputs: list[Input] = []
-        for execution in executions:
-            try:
-                inputs.append(self._read(execution))
-            except Unstarted as postponed:
-                inputs.append(postponed)
-            except BusError as problem:
-                inputs.append(_end(execution, problem))
-        return inputs
+    def _inputs(self, executions: Sequence[Execution]) -> Inputs:
+        return list(map(self._input, executions)) if self._is_batched else self._input(executions[0])
 
-    def _read(self, execution: Execution) -> Arguments:
+    def _input(self, execution: Execution) -> Input:
         signature, event, first = self._signature, execution.job.event, self._first
-        if first and event._header(arrays.DTYPE_HEADER) is not None:
-            arguments = signature.read_values({first: event.array()})
-        else:
-            arguments = signature.read(event.payload)
-        if first and first not in arguments and event._header(JOIN_HEADER) is not None:
-            arguments |= signature.read_values({first: _joined_values(execution, self._member_value)})
-        signature.check_complete(arguments)
+        try:
+            if first and event._header(arrays.DTYPE_HEADER) is not None:
+                arguments = signature.read_values({first: event.array()})
+            else:
+                arguments = signature.read(event.payload)
+            if first and first not in arguments and event._header(JOIN_HEADER) is not None:
+                arguments |= signature.read_values({first: _joined_values(execution, self._member_value)})
+            signature.check_complete(arguments)
+        except Unstarted as postponed:
+            return postponed
+        except BusError as problem:
+            return _end(execution, problem)
         return arguments
 
     def _member_value(self, topic: str, result: Event) -> Any:
@@ -124,25 +124,20 @@ class Handler:
         member = self._task.app.tasks.get(topic.removesuffix(".jobs")) if self._signature.is_first_untyped else None
         return codec.value_of(result) if member is None else member._signature.decode_result(result)
 
-    def _arguments_of(self, inputs: list[Input]) -> Arguments | None:
-        """Those of the function. `None` if no job needs it."""
-        if not self._is_batched:
-            return only if isinstance(only := inputs[0], dict) else None
-        batch = [arguments for arguments in inputs if isinstance(arguments, dict)]
+    def _columns(self, inputs: Inputs) -> Arguments | None:
+        """The arguments of a batched function. `None` if no job needs the call."""
+        batch = [own for own in inputs if isinstance(own, dict)] if isinstance(inputs, list) else None
         return self._signature.columns(batch) if batch else None
 
-    def _ends(self, executions: Sequence[Execution], inputs: list[Input], value: Any) -> object:
+    def _ends(self, executions: Sequence[Execution], inputs: Inputs, value: Any) -> object:
         """How the job ends, or each job of a batch."""
-        if not self._is_batched:
-            return self._result(executions[0], value) if isinstance(inputs[0], dict) else inputs[0]
+        if not isinstance(inputs, list):
+            return self._result(executions[0], value) if isinstance(inputs, dict) else inputs
         ends: list[object] = list(inputs)
         called = [index for index, arguments in enumerate(inputs) if isinstance(arguments, dict)]
         for index, own in zip(called, results_of(value, len(called))):
             ends[index] = own if isinstance(own, BaseException) else self._result(executions[index], own)
         return ends
-
-    def _discard(self, inputs: list[Input], end: Retry) -> object:
-        return [end if isinstance(own, dict) else own for own in inputs] if self._is_batched else end
 
     def _result(self, execution: Execution, value: Any) -> object:
         if (end := late_end(execution)) is not None:
@@ -162,6 +157,10 @@ class Handler:
             return Retry(reason=str(problem))
         except BusError as problem:
             return _end(execution, problem)
+
+
+def _discard(inputs: Inputs, end: Retry) -> object:
+    return [end if isinstance(own, dict) else own for own in inputs] if isinstance(inputs, list) else end
 
 
 def _end(execution: Execution, problem: BusError) -> _core.NewEvent | Retry:

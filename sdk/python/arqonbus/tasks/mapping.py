@@ -96,7 +96,9 @@ class TaskMap(Generic[R_co]):
     def _value(self, point: SweepPoint) -> R_co:
         if point.error is not None:
             raise point.error
-        return cast(R_co, self._task._signature.decode_result(cast(_core.Event, point.result)))
+        assert point.result is not None, "a point without an error has a result"
+        value: R_co = self._task._signature.decode_result(point.result)
+        return value
 
     def rows(self) -> list[dict[str, Any]]:
         """Waits for all jobs, and returns the arguments, result and `error` of each. A failure does not raise."""

@@ -26,6 +26,7 @@ Arguments = dict[str, Any]
 """By parameter name. `*args` is one list, and `**kwargs` are spread."""
 
 SORTED_JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True)
+CAPITAL_N, CAPITAL_I = b"NI"
 
 
 class Signature:
@@ -160,7 +161,7 @@ class Signature:
         """Parses and validates a job's JSON in one pass. Raises `Invalid`. A join lacks its first argument."""
         try:
             # pydantic accepts these, and JSON has a tag for them.
-            if payload.find(b"NaN") >= 0 or payload.find(b"Infinity") >= 0:
+            if (CAPITAL_N in payload and b"NaN" in payload) or (CAPITAL_I in payload and b"Infinity" in payload):
                 json.loads(payload, parse_constant=_reject_constant)
             arguments: Arguments = self._arguments.read(payload)
         except Invalid as problem:

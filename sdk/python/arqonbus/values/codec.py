@@ -41,6 +41,8 @@ CONTENT_HEADER = "arqonbus-content"
 JSON_TYPES = frozenset({dict, list, str, int, float, bool, type(None)})
 """A value of exactly one of these types needs none of the slower tests for arrays, tables and records."""
 TAG = re.compile(rb'"\$(float|bytes|array|series|dataframe|arrow)"')
+DOLLAR = ord("$")
+"""Searching for one byte is several times faster than for a text."""
 
 
 def is_record(value: object) -> bool:
@@ -251,18 +253,24 @@ def _table(table: Any, is_tagged: bool) -> Any:
     raise TypeError(f"this {type(table).__name__} would change; install pyarrow, and give each column a single type")
 
 
-SIMPLIFIERS = {form: partial(_simplified, form) for form in get_args(Form)}
+_idle_encoders: dict[Form, list[Any]] = {form: [] for form in get_args(Form)}
+"""Setting one up costs more than encoding a small value. It keeps state during a call, and after one that fails."""
 
 
 def _to_json(value: object, form: Form) -> bytes:
-    """Compact UTF-8 without NaN. This is the encoder behind `json.dumps`, whose set-up costs more than a small value."""
-    encoder = make_encoder({}, SIMPLIFIERS[form], encode_basestring, None, ":", ",", False, False, False)
-    return "".join(encoder(value, 0)).encode()
+    """Compact UTF-8 without NaN, from the encoder behind `json.dumps`."""
+    idle = _idle_encoders[form]
+    try:
+        encoder = idle.pop()
+    except IndexError:
+        encoder = make_encoder({}, partial(_simplified, form), encode_basestring, None, ":", ",", False, False, False)
+    text = "".join(encoder(value, 0))
+    idle.append(encoder)
+    return text.encode()
 
 
 def has_tags(payload: bytes) -> bool:
-    # `in` is slower, because it first tries to read its operand as an integer.
-    return payload.find(b'"$') >= 0 and TAG.search(payload) is not None
+    return DOLLAR in payload and TAG.search(payload) is not None
 
 
 def loads(payload: bytes) -> Any:

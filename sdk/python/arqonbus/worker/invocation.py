@@ -18,7 +18,7 @@ from ..runtime.context import current
 from ..runtime.dispatcher import outcome
 from ..runtime.effects import current_replay
 from ..runtime.process import exit_child
-from ..runtime.waiting import Wait, blocking
+from ..runtime.waiting import Wait, blocking, run_blocking
 from ..values import tables
 from .job import REFUSAL_HEADERS, Execution, Retry, Stopped
 
@@ -49,16 +49,64 @@ class Invocation:
             else:
                 self.executions.append(execution)
 
-    async def run(self, lane: _core.Lane | None) -> _core.Call | None:
+    def run(self, lane: _core.Lane | None) -> _core.Call | None:
         """Ends the jobs, and returns the call to run next: a job of a batch that has failed, or else one of `lane`.
 
-        It suspends only for a subscription that `is_async`.
+        It needs a context of its own.
         """
-        executions = self.executions
-        if not executions:
+        if not self._enter():
             return self._call.finish(False, lane)
+        try:
+            returned = self.subscription.callee(self.executions)
+        except BaseException as problem:  # noqa: BLE001 - user code may raise anything
+            return run_blocking(self._finish(blocking, None, problem, lane))
+        if self._end_at_once(returned):
+            return self._call.finish(False, lane)
+        return run_blocking(self._finish(blocking, returned, None, lane))
+
+    async def run_async(self, lane: _core.Lane | None) -> _core.Call | None:
+        """`run` for a subscription that `is_async`."""
+        if not self._enter():
+            return self._call.finish(False, lane)
+        try:
+            returned = await self.subscription.callee(self.executions)
+        except BaseException as problem:  # noqa: BLE001 - user code may raise anything
+            return await self._finish(outcome, None, problem, lane)
+        if self._end_at_once(returned):
+            return self._call.finish(False, lane)
+        return await self._finish(outcome, returned, None, lane)
+
+    def _enter(self) -> bool:
+        """Makes its jobs the current ones. Returns `False` if all were rejected."""
+        if not (executions := self.executions):
+            return False
+        if (replay := executions[0].job.replay) is None:
+            threads.live_calls += 1
+        if replay != current_replay.get():
+            current_replay.set(replay)
+        current.set(executions)
+        return True
+
+    def _end_at_once(self, returned: object) -> bool:
+        """Ends a single job whose handler has started nothing to wait for. Returns `False` for any other call."""
+        first, run = self.executions[0], self._run
+        if self.subscription.batch_size or first.sweeps or first.sends or run.is_closed or os.getpid() != run.process:
+            return False
+        first.has_returned = True
+        if first.subprocesses is not None:
+            return False
+        current.set(())
+        first.end(returned)
+        return True
+
+    async def _finish(
+        self, wait: Wait, value: object, problem: BaseException | None, lane: _core.Lane | None
+    ) -> _core.Call | None:
+        """Ends the jobs of a call that has returned `value` or raised `problem`."""
+        executions = self.executions
         first = executions[0]
-        returned = await self._call_user_code(first)
+        returned = await (self._after_return(wait, value) if problem is None else self._after_raise(wait, problem))
+        current.set(())
         if os.getpid() != self._run.process:
             exit_child(returned)
         first.has_returned = True
@@ -75,34 +123,28 @@ class Invocation:
             return self._call.finish(False, lane)
         return self._call.finish(not self._end_all(returned), lane)
 
-    async def _call_user_code(self, first: Execution) -> Returned:
-        subscription, replay = self.subscription, first.job.replay
-        wait: Wait = outcome if subscription.is_async else blocking
-        if replay is None:
-            threads.live_calls += 1
-        here, scope = current.set(self.executions), current_replay.set(replay)
+    async def _after_return(self, wait: Wait, value: object) -> Returned:
+        first = self.executions[0]
         try:
-            returned = subscription.callee(self.executions)
-            if subscription.is_async:
-                returned = await returned
             for sweep in first.sweeps:
                 await sweep._finish()
             if first.sends is not None:
                 await first.sends.confirm(wait)
-            return results_of(returned, len(self.executions)) if subscription.batch_size else [returned]
-        except BaseException as problem:  # noqa: BLE001 - user code may raise anything
-            if first.claim is not None:
-                offloaded.abandon(first.claim.id)
-            if isinstance(problem, asyncio.CancelledError) and subscription.is_async:
-                return self._cause_of(problem)
-            if first.sends is not None:
-                # Otherwise the client would report their failures to another caller.
-                with suppress(BusError, asyncio.CancelledError):
-                    await first.sends.confirm(wait)
-            return problem
-        finally:
-            current.reset(here)
-            current_replay.reset(scope)
+            return results_of(value, len(self.executions)) if self.subscription.batch_size else [value]
+        except BaseException as problem:  # noqa: BLE001 - it counts as raised by the handler
+            return await self._after_raise(wait, problem)
+
+    async def _after_raise(self, wait: Wait, problem: BaseException) -> BaseException:
+        first = self.executions[0]
+        if first.claim is not None:
+            offloaded.abandon(first.claim.id)
+        if isinstance(problem, asyncio.CancelledError) and self.subscription.is_async:
+            return self._cause_of(problem)
+        if first.sends is not None:
+            # Otherwise the client would report their failures to another caller.
+            with suppress(BusError, asyncio.CancelledError):
+                await first.sends.confirm(wait)
+        return problem
 
     def _cause_of(self, cancellation: asyncio.CancelledError) -> BaseException:
         if self.exit is not None:

@@ -60,7 +60,7 @@ class LoopCalls:
     ) -> None:
         following = None
         try:
-            if (following := await invocation.run(lane)) is not None:
+            if (following := await invocation.run_async(lane)) is not None:
                 self.start(following, lane, claim, on_end)
         except Exception as problem:  # noqa: BLE001 - `Run.check` raises it
             self._run.fail(problem)

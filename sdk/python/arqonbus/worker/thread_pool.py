@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from .. import _core
 from ..capacity.claims import Claim
-from ..runtime.waiting import run_blocking
 from .invocation import Invocation
 
 if TYPE_CHECKING:
@@ -83,4 +82,4 @@ def run_calls(run: Run, call: _core.Call | None, lane: _core.Lane | None, claim:
     while call is not None:
         run.call_count += 1
         # A copy of another context would share its mutable values, such as the precision of `decimal`.
-        call = Context().run(run_blocking, Invocation(run, call, claim).run(lane))
+        call = Context().run(Invocation(run, call, claim).run, lane)
