@@ -18,6 +18,5 @@ mod status;
 pub use promotion::{Change, forget, promote, undo};
 pub use release::{Release, ReleaseSettings, Stop};
 pub use replays::{ReplayOptions, replay};
-pub use sample::{SampleSettings, Sampler, Task};
 pub use status::{document, list, status, summary, version_in};
 pub(crate) use status::{is_live_on, record, served_queues};

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use arqon_admin::{Control, Error, Progress, ProgressFn};
-use arqon_proto::wire::{AppPhase, AppStatus, OperatorRegistration, OperatorStatus, Promotion, VersionVerdict};
+use arqon_proto::wire::{
+    AppPhase, AppStatus, AppVersion, OperatorRegistration, OperatorStatus, Promotion, VersionVerdict,
+};
 use arqon_sdk::{Client, ConsumerOptions, Start};
 
-use crate::app::{is_live_on, record, served_queues};
+use crate::app::{is_live_on, record, served_queues, version_in};
 use crate::diff::compare;
-use crate::pipeline::Plan;
+use crate::pipeline::{NotRun, Plan};
 use crate::{Diff, PromoteOptions, Replay, list_operators, safety};
 
 pub(crate) struct Candidate {
@@ -37,8 +39,10 @@ pub(crate) struct CandidateQueue {
     pub matches_id: bool,
     /// The app's live version serves it.
     pub is_live: bool,
-    /// Its task is not `replay_safe`.
-    pub is_unsafe: bool,
+    /// Why its task may not run in a replay.
+    pub not_run: Option<NotRun>,
+    /// The app has a live version, which lacks the task or says that it is not `replay_safe`.
+    pub is_new: bool,
     /// An earlier version has results to compare with.
     pub has_results: bool,
 }
@@ -63,10 +67,17 @@ impl Candidate {
             is_release: false,
             last_verdict: app.verdict(version).cloned().unwrap_or_else(|| VersionVerdict::of_app(&app.name, version)),
         };
+        let live = version_in(app, AppPhase::Live);
         for queue in served_queues(app, version).unwrap_or_default() {
+            let was_safe = |live: &AppVersion| {
+                live.queues.iter().any(|it| it.topic == queue.topic && !it.replay_unsafe)
+                    && !candidate.is_unsafe(&live.version, &queue.topic)
+            };
+            let is_new = live.is_some_and(|live| !was_safe(live));
             candidate.queues.push(CandidateQueue {
                 is_live: is_live_on(app, &queue.topic),
-                is_unsafe: candidate.is_unsafe(&queue.topic),
+                not_run: candidate.is_unsafe(version, &queue.topic).then_some(NotRun::NotReplaySafe),
+                is_new,
                 topic: queue.topic,
                 operator_type: queue.operator_type,
                 ..CandidateQueue::default()
@@ -113,8 +124,8 @@ impl Candidate {
         own.filter(move |it| it.app_queues.iter().any(|queue| queue.topic == topic))
     }
 
-    pub(crate) fn is_unsafe(&self, topic: &str) -> bool {
-        self.workers(&self.version, topic).any(safety::is_unsafe)
+    fn is_unsafe(&self, version: &str, topic: &str) -> bool {
+        self.workers(version, topic).any(safety::is_unsafe)
     }
 
     /// Whether the queue is promoted without evidence: the caller waives that, or this version already serves it.

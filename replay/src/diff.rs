@@ -112,16 +112,6 @@ impl Diff {
         self.steps.iter().filter(|(_, step)| step.skipped_count > 0 && step.run_count == 0).map(|(topic, _)| topic)
     }
 
-    /// Why a replay that passes is no evidence for its step `topic`.
-    pub(crate) fn lack_of_evidence(&self, topic: &str, min_jobs: Option<u64>) -> Option<String> {
-        let count = self.steps.get(topic).map_or(0, |step| step.evidence_count);
-        let required = min_jobs.unwrap_or(0).max(1);
-        (count < required).then(|| {
-            let name = &self.replay.spec.name;
-            format!("{count} successful jobs of the replay {name} ran {topic} on the new version, but --min-jobs is {required}")
-        })
-    }
-
     /// Adds their references and inputs to the jobs that reports show.
     pub(crate) async fn add_inputs(&mut self, client: &Client) -> Result<(), Error> {
         let mut shown: Vec<_> = self.summary.shown_jobs().collect();

@@ -46,7 +46,7 @@ pub(crate) use canary::evidence_warnings;
 pub use canary::{CanaryOptions, canary_document, canary_text};
 pub use description::Replay;
 pub use diff::{Diff, DiffOptions, StepCoverage, diff};
-pub use gate::{Blocked, Judgement, preview_promotion, promotion_blocker};
+pub use gate::{Finding, FindingState, Judgement, preview_promotion, task_of};
 pub use manifest::{Manifest, Range};
 pub(crate) use operator::listed as listed_operators;
 pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};

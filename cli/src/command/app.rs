@@ -4,6 +4,7 @@ mod checks;
 mod promote;
 mod release;
 mod replay;
+mod report;
 mod status;
 
 use arqon_proto::{check_tenant, lifecycle::check_version};
@@ -21,7 +22,8 @@ pub enum AppCommand {
     Status(status::StatusArgs),
     /// Replay recent jobs on a version, compare, run its canary and promote it
     #[command(after_help = "Examples:\n  arqon app release search@2\n  \
-        arqon app release search@2 --junit release.xml\n\n\
+        arqon app release search@2 --accept rank:result.score --junit release.xml\n  \
+        arqon app release search@3 --hotfix 'the index has moved'\n\n\
         Start the version's workers first. Running the command again continues the\n\
         release. It exits with 0 if the version is live, with 3 if it has failed, and otherwise with 1.")]
     Release(Box<release::ReleaseArgs>),

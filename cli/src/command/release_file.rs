@@ -7,6 +7,7 @@ use std::time::Duration;
 use arqon_admin::read_text;
 use arqon_compare::Rules;
 use arqon_proto::wire::CanaryScore;
+use arqon_replay::app::ReleaseSettings;
 use arqon_replay::{CanaryOptions, Check, DiffOptions, parse_filter};
 use serde::Deserialize;
 
@@ -17,9 +18,6 @@ use crate::time::parse_duration;
 const DEFAULT_NAME: &str = "arqon-release.toml";
 const KEYS: [&str; 9] =
     ["sample", "min_jobs", "if", "baseline", "recorded", "allow_unevaluated", "rule", "score", "canary"];
-const SAMPLE_DEFAULT: u64 = 200;
-/// The tests for noise need more jobs.
-const SAMPLE_DEFAULT_WITH_BASELINE: u64 = 1_000;
 const SCORE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const CANARY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(3_600);
 
@@ -118,8 +116,7 @@ impl ReleaseFile {
     }
 
     pub(super) fn sample(&self) -> u64 {
-        let default = if self.baseline { SAMPLE_DEFAULT_WITH_BASELINE } else { SAMPLE_DEFAULT };
-        self.sample.unwrap_or(default)
+        self.sample.unwrap_or(ReleaseSettings::sample_default(self.baseline))
     }
 
     pub(super) fn recorded_queues(&self) -> Vec<String> {

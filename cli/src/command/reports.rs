@@ -1,17 +1,21 @@
 //! The reports of `arqon eval run` and `arqon app release`.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use arqon_admin::Progress;
-use arqon_compare::{Decision, PathStatus, ReasonKind, html, junit, markdown, terminal};
-use arqon_replay::Diff;
-use serde_json::{Value, json};
+use arqon_admin::counted;
+use arqon_compare::{About, Decision, PathStatus, Reason, Summary, html, junit, markdown, terminal};
+use arqon_replay::{Diff, Finding, Judgement, task_of};
+use serde::Serialize;
 
+use crate::Failure;
 use crate::files::{file_failed, write_secret};
-use crate::progress::warn;
-use crate::{Failure, output};
+
+/// The findings that the verdict of one report lists.
+pub(super) const REASON_COUNT_MAX: usize = 10;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct ReportArgs {
@@ -35,51 +39,64 @@ impl ReportArgs {
         [&self.html, &self.junit, &self.markdown].into_iter().flatten().try_for_each(|path| write(path, ""))
     }
 
-    /// Writes the files, and without `--json` prints the reports. HTML and JUnit have one verdict: the worst.
-    pub(super) fn write(&self, diffs: &[&Diff]) -> Result<(), Failure> {
-        let Some(worst) = diffs.iter().max_by_key(|diff| diff.summary.verdict.decision) else { return Ok(()) };
+    /// HTML and JUnit have one verdict: that of the last report, which is the worst.
+    pub(super) fn write(&self, reports: &[Report]) -> Result<(), Failure> {
+        let Some(worst) = reports.last() else { return Ok(()) };
         self.html.iter().try_for_each(|path| write(path, &html(&worst.summary, &worst.about)))?;
         self.junit.iter().try_for_each(|path| write(path, &junit(&worst.summary, &worst.about)))?;
-        let all = || Vec::from_iter(diffs.iter().map(|diff| markdown(&diff.summary, &diff.about))).join("\n");
-        self.markdown.iter().try_for_each(|path| write(path, &all()))?;
-        for Diff { summary, about, .. } in diffs {
-            if self.json {
-                summary.rule_warnings.iter().for_each(|warning| eprintln!("arqon: warning: {warning}"));
-            } else {
-                output::ignore_closed(output::line(
-                    terminal(summary, about, std::io::stdout().is_terminal()).trim_end(),
-                ))?;
-            }
-        }
-        Ok(())
+        let all = || Vec::from_iter(reports.iter().map(|it| markdown(&it.summary, &it.about))).join("\n");
+        self.markdown.iter().try_for_each(|path| write(path, &all()))
     }
 }
 
-pub(super) fn document(diff: &Diff) -> Value {
-    json!({ "about": diff.about, "summary": diff.summary })
+/// A comparison with the gate's verdict, so that the reports agree with the exit code.
+#[derive(Serialize)]
+pub(super) struct Report {
+    pub about: About,
+    pub summary: Summary,
 }
 
-/// Makes the verdict say what a promotion decides, so that the reports agree with the exit code.
-pub(super) fn apply_decision(diff: &mut Diff, blocker: Option<String>, condition: &str) {
-    let verdict = &mut diff.summary.verdict;
-    match (blocker, verdict.decision) {
-        (None, Decision::Pass) => {}
-        (Some(blocker), Decision::Pass) => verdict.add(ReasonKind::Changed, blocker),
-        (Some(blocker), _) => add_warning(diff, format!("--if does not accept this: {blocker}")),
-        (None, _) => {
-            let accepted: Vec<_> = verdict.reasons.drain(..).map(|reason| reason.message).collect();
-            verdict.decision = Decision::Pass;
-            for path in verdict.paths.iter_mut().filter(|path| path.status > PathStatus::Scored) {
-                path.status = PathStatus::Ignored;
-            }
-            add_warning(diff, format!("accepted by --if '{condition}': {}", accepted.join("; ")));
+impl Report {
+    /// The worst last. That one also has the findings about the tasks at which no replay starts.
+    pub(super) fn all(diffs: &[Diff], judgement: &Judgement) -> Vec<Self> {
+        let mut by_task = BTreeMap::<&str, Vec<&Finding>>::new();
+        judgement.findings.iter().for_each(|finding| by_task.entry(&finding.task).or_default().push(finding));
+        let own = |diff: &Diff| by_task.remove(task_of(&diff.replay.spec.source)).unwrap_or_default();
+        let mut all = Vec::from_iter(diffs.iter().zip(diffs.iter().map(own)));
+        all.sort_by_key(|(_, findings)| findings.iter().filter(|it| it.is_open()).map(|it| it.decision).max());
+        if let Some((_, findings)) = all.last_mut() {
+            findings.extend(by_task.into_values().flatten());
         }
+        all.into_iter().map(|(diff, findings)| Self::new(diff, findings)).collect()
+    }
+
+    pub(super) fn new<'a>(diff: &Diff, findings: impl IntoIterator<Item = &'a Finding>) -> Self {
+        let (mut about, mut summary) = (diff.about.clone(), diff.summary.clone());
+        let (mut open, accepted): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_open());
+        open.sort_by_key(|finding| Reverse(finding.decision));
+        let verdict = &mut summary.verdict;
+        verdict.decision = open.first().map_or(Decision::Pass, |finding| finding.decision);
+        let reason = |it: &&Finding| Reason { kind: it.kind, decision: it.decision, message: described(it) };
+        verdict.reasons = open.iter().take(REASON_COUNT_MAX).map(reason).collect();
+        if let Some(next) = open.get(REASON_COUNT_MAX) {
+            let message = format!("and {}", counted(open.len() - REASON_COUNT_MAX, "more finding"));
+            verdict.reasons.push(Reason { message, ..reason(next) });
+        }
+        for path in verdict.paths.iter_mut().filter(|path| open.is_empty() && path.status > PathStatus::Scored) {
+            path.status = PathStatus::Ignored;
+        }
+        about.warnings.extend(accepted.iter().take(REASON_COUNT_MAX).map(|it| format!("accepted: {}", described(it))));
+        Self { about, summary }
+    }
+
+    pub(super) fn terminal(&self) -> String {
+        terminal(&self.summary, &self.about, std::io::stdout().is_terminal()).trim_end().to_owned()
     }
 }
 
-pub(super) fn add_warning(diff: &mut Diff, warning: String) {
-    warn(Progress::Warning(warning.clone()));
-    diff.about.warnings.push(warning);
+/// A finding with what accepts it.
+pub(super) fn described(Finding { task, name, message, .. }: &Finding) -> String {
+    format!("{}: {message}", name.as_ref().unwrap_or(task))
 }
 
 /// A report quotes payloads. It is written in place, because a CI system may have created the file.

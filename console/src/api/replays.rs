@@ -215,14 +215,15 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
     let diff =
         arqon_replay::diff(call.client(), &mut control, name, options.check.diff.clone(), &call.progress()).await?;
     diff.summary.rule_warnings.iter().for_each(|warning| call.warnings.add(warning));
-    let blocked = arqon_replay::preview_promotion(call.client(), &mut control, &diff, &options).await?;
+    let judgement = arqon_replay::preview_promotion(call.client(), &mut control, &diff, &options).await?;
     Ok(json!({
         "summary": diff.summary,
         "steps": diff.about.steps,
         "old_versions": diff.old_versions(),
         "groups": diff.groups,
-        "blocked": blocked.as_ref().map(|blocked| without_flags(&blocked.reason)),
-        "accepted_by": blocked.and_then(|blocked| blocked.accepted_by),
+        "blocked": judgement.open().next().map(|_| without_flags(&judgement.to_string())),
+        "accepted_by": null,
+        "findings": judgement.findings,
     }))
 }
 

@@ -51,7 +51,8 @@ pub enum Subject {
 }
 
 impl Subject {
-    pub(crate) fn at(path: &str) -> Self {
+    /// The subject of a path as reports show it.
+    pub fn at(path: &str) -> Self {
         let Some((target, below)) = split_path(path) else { return Self::Result { path: path.to_owned() } };
         let target = target.to_owned();
         match below {

@@ -100,6 +100,8 @@ pub enum ReasonKind {
     ChangedCalls,
     /// The keys of an object were a ranking, and are no longer.
     Reordered,
+    /// The condition of a promotion is not true. No comparison has this reason by itself.
+    Condition,
     /// Results differ where the old version does not reproduce its own.
     BaselineNeeded,
     /// Most jobs that had succeeded now fail on the old version too.
@@ -119,6 +121,7 @@ impl ReasonKind {
             | Self::NewlyFixed
             | Self::Subgroup
             | Self::NewError
+            | Self::Condition
             | Self::ScoreWorse => Decision::Fail,
             Self::NothingCompared
             | Self::Unchecked

@@ -1,9 +1,11 @@
-//! Takes a version from running workers to live: replay, verdict, canary, promotion (ADR 63).
+//! Takes a version from running workers to live: sample, replay, gate, canary, promotion (ADR 63).
 //!
 //! A release has no state of its own. Each run reads the version's phase and its replays, and continues from there.
 
 mod canary;
+mod stop;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use arqon_admin::{Connector, Error, Progress, ProgressFn, counted};
@@ -11,27 +13,30 @@ use arqon_compare::Decision;
 use arqon_proto::wire::{AppPhase, AppStatus, AppVersion, AppVersionStatus};
 use tokio::time::{Instant, sleep};
 
+pub use self::stop::Stop;
 use super::Change;
 use super::replays::delete_superseded;
 use super::sample::{SampleSettings, Sampler};
 use super::status::{describe, has_workers, record, require_known, served_queues, version_in};
 use crate::candidate::Candidate;
 use crate::pipeline::Plan;
-use crate::{Blocked, CanaryOptions, Diff, PromoteError, PromoteOptions, gate, safety};
+use crate::{CanaryOptions, Diff, Judgement, PromoteOptions, Replay, safety};
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a release says what it waits for.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How a version is released.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ReleaseSettings {
     /// The checks and the canary.
     pub promotion: PromoteOptions,
-    /// The most jobs that are replayed of each pipeline.
-    pub sample: u64,
+    /// The most jobs that are replayed of each pipeline. Defaults to 200, and with a baseline to 1,000.
+    pub sample: Option<u64>,
     pub baseline: bool,
     /// The queues that are not run although they may be.
     pub recorded: Vec<String>,
-    /// Lets an upgrade pass without a replay, if it has no job or no step to run.
+    /// Lets the tasks that the live version has too pass without a replayed job.
     pub allow_unevaluated: bool,
     /// Discards the version's replays, and releases it even if it was rolled back or replaced.
     pub retry: bool,
@@ -42,36 +47,10 @@ pub struct ReleaseSettings {
 }
 
 impl ReleaseSettings {
-    fn retry_command(&self) -> String {
-        format!("{}{}", self.command, if self.retry { "" } else { " --retry" })
-    }
-}
-
-/// Why a release has ended without making its version live.
-#[derive(Debug)]
-pub struct Stop {
-    pub error: Error,
-    /// What to do, ending in a command. `None`: remove the cause, and run the release again.
-    pub next: Option<String>,
-    /// The version was judged, and is bad.
-    pub has_failed: bool,
-}
-
-impl From<Error> for Stop {
-    fn from(error: Error) -> Self {
-        Self { error, next: None, has_failed: false }
-    }
-}
-
-impl From<PromoteError> for Stop {
-    fn from(refused: PromoteError) -> Self {
-        refused.error.into()
-    }
-}
-
-impl Stop {
-    fn new(reason: impl std::fmt::Display, next: String) -> Self {
-        Self { error: Error::failed(reason), next: Some(next), has_failed: false }
+    /// The default of `sample`. The tests for noise need more jobs.
+    #[must_use]
+    pub fn sample_default(baseline: bool) -> u64 {
+        if baseline { 1_000 } else { 200 }
     }
 }
 
@@ -81,16 +60,25 @@ pub struct Release<'a> {
     progress: ProgressFn<'a>,
     settings: ReleaseSettings,
     candidate: Candidate,
-    /// `APP@VERSION`.
-    name: String,
-    /// Another version has served the app's queues.
-    is_upgrade: bool,
-    /// The queues whose code no replay has run.
-    unevaluated: Vec<String>,
+    /// The live queues that the version lacks, although the caller has not removed them. The version is evaluated as
+    /// if they were removed, so that one command can confirm everything.
+    unconfirmed: Vec<String>,
+    judgement: Option<Judgement>,
 }
 
 fn record_of<'a>(app: &'a AppStatus, version: &str) -> Option<&'a AppVersion> {
     app.versions.iter().map(record).find(|it| it.version == version)
+}
+
+/// Runs `work`, and says meanwhile that the release waits for `what`.
+async fn waiting_for<T>(what: &str, progress: ProgressFn<'_>, work: impl Future<Output = T>) -> T {
+    let mut work = Box::pin(work);
+    loop {
+        match tokio::time::timeout(NOTICE_INTERVAL, &mut work).await {
+            Ok(done) => return done,
+            Err(_) => progress(Progress::Notice(format!("waiting for {what}"))),
+        }
+    }
 }
 
 impl<'a> Release<'a> {
@@ -102,7 +90,7 @@ impl<'a> Release<'a> {
         connect: &'a dyn Connector,
         app: &str,
         version: &str,
-        settings: ReleaseSettings,
+        mut settings: ReleaseSettings,
         progress: ProgressFn<'a>,
     ) -> Result<Self, Stop> {
         let mut control = connect.control().await?;
@@ -110,7 +98,8 @@ impl<'a> Release<'a> {
             let next = format!("start the workers of {app}@{version}, or look up the name with `arqon app list`");
             Stop { next: Some(next), ..Stop::from(error) }
         };
-        let status = match settings.promotion.expected(version).wait(&mut control, app, progress).await {
+        let options = &mut settings.promotion;
+        let status = match options.expected(version).wait(&mut control, app, progress).await {
             Err(error) if error.code() == "TARGET_NOT_FOUND" => return Err(unknown(error)),
             status => status?,
         };
@@ -119,80 +108,69 @@ impl<'a> Release<'a> {
         }
         let mut candidate = Candidate::of_app(&connect.client().await?, &mut control, &status, version).await?;
         candidate.is_release = true;
-        let is_upgrade = version_in(&status, AppPhase::Live).is_some();
-        Ok(Self {
-            connect,
-            progress,
-            settings,
-            candidate,
-            name: format!("{app}@{version}"),
-            is_upgrade,
-            unevaluated: Vec::new(),
-        })
-    }
-
-    fn phase(&self) -> AppPhase {
-        record_of(&self.candidate.app, &self.candidate.version).map_or(AppPhase::NotPromoted, AppVersion::phase)
+        let starting = options.expected(version).missing(&status);
+        let live = version_in(&status, AppPhase::Live).into_iter().flat_map(|live| &live.queues);
+        let mut unconfirmed = Vec::from_iter(live.map(|queue| queue.topic.clone()));
+        unconfirmed.retain(|it| !options.remove.contains(it) && !starting.contains(it));
+        unconfirmed.retain(|topic| candidate.queues.iter().all(|queue| queue.topic != *topic));
+        if candidate.phase == AppPhase::Canary {
+            // The run that started the canary has confirmed these.
+            options.remove.append(&mut unconfirmed);
+            options.accept.extend_from_slice(&candidate.last_verdict.accepted);
+        }
+        options.remove.extend_from_slice(&unconfirmed);
+        Ok(Self { connect, progress, settings, candidate, unconfirmed, judgement: None })
     }
 
     /// Whether nothing is left to do.
     pub fn is_live(&self) -> bool {
-        self.phase() == AppPhase::Live
+        self.candidate.phase == AppPhase::Live
     }
 
-    /// The comparisons so far.
-    pub fn reports(&mut self) -> impl Iterator<Item = (Option<Blocked>, &mut Diff)> {
-        let options = &self.settings.promotion;
-        self.candidate.compared.iter_mut().map(|diff| (gate::check(diff, options).ok().flatten(), diff))
+    /// Whether another version has served the app's queues.
+    fn is_upgrade(&self) -> bool {
+        version_in(&self.candidate.app, AppPhase::Live).is_some()
+            || self.candidate.queues.iter().any(|it| it.has_results)
     }
 
-    fn notify(&self, text: String) {
-        (self.progress)(Progress::Notice(text));
+    /// What the gate has decided, and on which comparisons. `None` for a hotfix, and until the gate was asked.
+    pub fn judged(&self) -> Option<(&Judgement, &[Diff])> {
+        Some((self.judgement.as_ref()?, &self.candidate.compared))
     }
 
-    fn remedy(&self, setting: &str) -> String {
-        format!("set `{setting}` in {}, and run `{}`", self.settings.file, self.settings.command)
+    /// The queues whose tasks may not run in a replay, with the reason.
+    pub fn not_run(&self) -> BTreeMap<&str, String> {
+        self.candidate.queues.iter().filter_map(|it| Some((&*it.topic, it.not_run.as_ref()?.to_string()))).collect()
     }
 
-    fn check_phase(&self, app: &AppStatus, is_retried: bool) -> Result<(), Stop> {
-        let Some(own) = record_of(app, &self.candidate.version).filter(|_| !is_retried) else { return Ok(()) };
-        let name = &self.name;
-        let retry = self.settings.retry_command();
-        if own.rolled_back {
-            let next = format!("release a corrected version, or run `{retry}`");
-            return Err(Stop {
-                has_failed: true,
-                ..Stop::new(format!("{name} was rolled back: {}", own.reason), next)
-            });
-        }
-        if matches!(own.phase(), AppPhase::Draining | AppPhase::Retired) {
-            let reason = format!("{name} was released and has since been replaced");
-            return Err(Stop::new(reason, format!("to make it live again, run `{retry}`")));
-        }
-        Ok(())
+    /// The queues of an upgrade for whose code no replay is evidence.
+    pub fn unevaluated(&self) -> Vec<&str> {
+        let topics = self.candidate.queues.iter().map(|queue| queue.topic.as_str()).filter(|_| self.is_upgrade());
+        let count = |topic: &str| self.judgement.as_ref()?.coverage.get(topic).copied();
+        topics.filter(|topic| count(topic).unwrap_or(0) == 0).collect()
     }
 
-    /// Runs the checks that need no replay, and plans a replay from each queue at which pipelines start.
-    async fn prepare(&mut self) -> Result<(Sampler<'a>, Vec<Plan>), Stop> {
+    /// Runs the checks that need no replay.
+    async fn check(&self) -> Result<(), Stop> {
         let Candidate { app, version, .. } = &self.candidate;
-        self.check_phase(app, self.settings.retry)?;
+        if !self.settings.retry {
+            self.require_current(app)?;
+        }
         if let Some(other) = version_in(app, AppPhase::Canary).filter(|it| it.version != *version) {
             let other = format!("{}@{}", app.name, other.version);
             let next = format!("finish it with `arqon app release {other}`, or run `arqon app undo {other}`");
             return Err(Stop::new(format!("the canary of {other} is running"), next));
         }
-        let queues = served_queues(app, version)?;
-        if let missing @ [_, ..] = &self.settings.promotion.expected(version).missing(app)[..] {
-            let reason = format!("{} has no worker on {}", self.name, missing.join(", "));
-            let flags = String::from_iter(missing.iter().map(|queue| format!(" --remove {queue}")));
-            let next = format!("start the missing workers, or run `{}{flags}`", self.settings.command);
-            return Err(Stop::new(reason, next));
-        }
-        require_known(&queues, &self.settings.recorded)?;
-        require_known(&queues, &Vec::from_iter(self.settings.promotion.queue_checks.keys().cloned()))?;
-        let promotion = &self.settings.promotion;
+        let mut control = self.connect.control().await?;
+        self.candidate.check_workers(&mut control, &self.first_step()).await.map_err(|error| self.blocked(error))?;
+        Ok(require_known(&served_queues(app, version)?, &self.settings.recorded)?)
+    }
+
+    /// Plans a replay from each queue at which pipelines start.
+    async fn sample(&mut self) -> Result<(Sampler<'a>, Vec<Plan>), Stop> {
+        let ReleaseSettings { promotion, .. } = &self.settings;
         let settings = SampleSettings {
-            size: self.settings.sample,
+            size: self.settings.sample.unwrap_or(ReleaseSettings::sample_default(self.settings.baseline)),
             baseline: self.settings.baseline,
             recorded: self.settings.recorded.clone(),
             removed: promotion.remove.clone(),
@@ -200,15 +178,18 @@ impl<'a> Release<'a> {
             min_jobs: promotion.check.min_jobs.unwrap_or(1),
             starts_over: self.settings.retry,
         };
-        let mut sampler =
-            Sampler::new(self.connect, app, version, &self.candidate.operators, settings, self.progress).await?;
-        let plans = Box::pin(sampler.plan()).await?;
+        let Candidate { app, version, operators, .. } = &self.candidate;
+        let mut sampler = Sampler::new(self.connect, app, version, operators, settings, self.progress).await?;
+        let plans = waiting_for("a sample of the retained jobs", self.progress, sampler.plan()).await?;
         for queue in &mut self.candidate.queues {
-            queue.has_results = sampler.tasks.get(&queue.topic).is_some_and(|task| task.has_jobs);
+            let Some(task) = sampler.tasks.get(&queue.topic) else { continue };
+            queue.not_run = task.not_run.clone();
+            queue.has_results = task.has_jobs;
+            if self.settings.allow_unevaluated && !queue.is_new {
+                self.settings.promotion.without_replay.push(queue.topic.clone());
+            }
         }
-        self.is_upgrade |= !plans.is_empty();
         self.check_declarations()?;
-        self.candidate.check_workers(&mut self.connect.control().await?, &self.first_step()).await?;
         if let Some(missing) = sampler.missing_workers(&plans).await?.first() {
             let next = format!("start the workers with `--replays also`, and run `{}`", self.settings.command);
             return Err(Stop::new(missing, next));
@@ -217,174 +198,117 @@ impl<'a> Release<'a> {
     }
 
     fn check_declarations(&self) -> Result<(), Stop> {
-        let Candidate { app, version, .. } = &self.candidate;
-        if self.candidate.operators.is_empty() && self.is_upgrade {
-            return Err(Error::failed(
-                "the token may not list operators, so it is unknown which tasks are replay_safe",
-            )
-            .into());
+        let Candidate { version, operators, queues, .. } = &self.candidate;
+        if operators.is_empty() && self.is_upgrade() {
+            let reason = "the token may not list operators, so it is unknown which tasks are replay_safe";
+            return Err(Error::failed(reason).into());
         }
-        let live = version_in(app, AppPhase::Live).filter(|_| self.settings.baseline).map(|live| &live.version);
-        let mut workers = Vec::new();
-        for queue in served_queues(app, version)?.iter().filter(|it| !self.settings.recorded.contains(&it.topic)) {
-            workers.extend(self.candidate.workers(version, &queue.topic).cloned());
-            // A baseline runs the live version's code too.
-            for live in live.iter().filter(|_| !self.candidate.is_unsafe(&queue.topic)) {
-                workers.extend(self.candidate.workers(live, &queue.topic).cloned());
-            }
+        let queues = queues.iter().filter(|queue| !self.settings.recorded.contains(&queue.topic));
+        let tasks = safety::undeclared(queues.flat_map(|it| self.candidate.workers(version, &it.topic))).join(", ");
+        let (declare, command) = (safety::DECLARATION, &self.settings.command);
+        if !tasks.is_empty() && self.is_upgrade() {
+            let reason = format!("replay_safe is not declared for {tasks}, and a replay would repeat any side effects");
+            let next = format!("{declare}, restart the workers on the current SDK, and run `{command}`");
+            return Err(Stop::new(reason, next));
+        } else if !tasks.is_empty() {
+            (self.progress)(Progress::Warning(format!("the next release needs replay_safe for {tasks}; {declare}")));
         }
-        let tasks = safety::undeclared(workers.iter()).join(", ");
-        if tasks.is_empty() {
-            return Ok(());
-        }
-        if !self.is_upgrade {
-            let warning = format!("the next release needs replay_safe for {tasks}; {}", safety::DECLARATION);
-            (self.progress)(Progress::Warning(warning));
-            return Ok(());
-        }
-        let reason = format!("replay_safe is not declared for {tasks}, and a replay would repeat any side effects");
-        let restart = if live.is_some() { "the workers of both versions" } else { "the workers" };
-        Err(Stop::new(
-            reason,
-            format!(
-                "{}, restart {restart} on the current SDK, and run `{}`",
-                safety::DECLARATION,
-                self.settings.command
-            ),
-        ))
+        Ok(())
     }
 
-    /// The canary if there is one to run, and otherwise the promotion. Without the checks, which need replays.
+    /// The canary if there is one to run, and otherwise the promotion.
     fn first_step(&self) -> PromoteOptions {
-        let PromoteOptions { canary, queues, remove, replaces, drain, .. } = self.settings.promotion.clone();
+        let options = self.settings.promotion.clone();
         let running = self.candidate.app.canaries.iter().find(|it| it.is_running());
-        let running = running.filter(|_| self.phase() == AppPhase::Canary);
-        let canary = match running {
+        let canary = match running.filter(|_| self.candidate.phase == AppPhase::Canary) {
+            _ if options.hotfix.is_some() => None,
             Some(running) => Some(CanaryOptions { share: f64::from(running.share) / 1e6, ..CanaryOptions::default() }),
-            None => canary.filter(|_| self.is_upgrade).map(|it| CanaryOptions { retry: self.settings.retry, ..it }),
+            None if !self.is_upgrade() => None,
+            None => options.canary.map(|canary| CanaryOptions { retry: self.settings.retry, ..canary }),
         };
-        let drain = drain.filter(|_| canary.is_none());
-        PromoteOptions { canary, queues, remove, replaces, drain, ..PromoteOptions::default() }
+        PromoteOptions { drain: options.drain.filter(|_| canary.is_none()), canary, ..options }
     }
 
     /// What the release would do, a line for each step. It changes nothing.
     ///
     /// # Errors
-    /// The release would stop before its replays.
+    /// The release would stop before its replays, or has none to run and would not pass.
     pub async fn plan(&mut self) -> Result<Vec<String>, Stop> {
-        let (_, plans) = Box::pin(self.prepare()).await?;
+        Box::pin(self.check()).await?;
         let mut lines = Vec::new();
-        for plan in &plans {
-            lines.push(format!("replay {} of {}", counted(plan.shape.job_count, "job"), plan.shape.source));
-            lines.extend(plan.lines().into_iter().map(|line| format!("  {line}")));
+        if self.settings.promotion.hotfix.is_none() {
+            for plan in Box::pin(self.sample()).await?.1 {
+                lines.push(format!("replay {} of {}", counted(plan.shape.job_count, "job"), plan.shape.source));
+                lines.extend(plan.lines().into_iter().map(|line| format!("  {line}")));
+            }
+            if lines.is_empty() {
+                self.judgement = Some(crate::gate::judge(&self.candidate, &self.settings.promotion)?);
+            }
         }
-        if plans.is_empty() && self.is_upgrade && !self.settings.allow_unevaluated {
-            return Err(self.nothing_evaluated());
-        }
-        lines.extend(
-            self.first_step().canary.map(|it| format!("run a canary on {}% of the new pipelines", it.share * 100.0)),
-        );
-        lines.push(format!("promote {}", self.name));
+        self.require_pass()?;
+        let share = self.first_step().canary.map(|canary| canary.share * 100.0);
+        lines.extend(share.map(|share| format!("run a canary on {share}% of the new pipelines")));
+        lines.push(format!("promote {}", self.candidate.name()));
         Ok(lines)
     }
 
-    fn nothing_evaluated(&self) -> Stop {
-        let cause = "the live version has no results of a task that is replay_safe and not listed as recorded";
-        Stop::new(
-            format!("no step of {} can be evaluated: {cause}", self.name),
-            self.remedy("allow_unevaluated = true"),
-        )
-    }
-
-    /// Replays and compares, until each queue has evidence or cannot have any.
+    /// Runs the version's replays, or continues them, and judges nothing.
     ///
     /// # Errors
-    /// A comparison does not pass, there are too few results, or a check before the replays fails.
-    pub async fn evaluate(&mut self) -> Result<(), Stop> {
-        let (sampler, plans) = Box::pin(self.prepare()).await?;
-        let mut control = self.connect.control().await?;
-        delete_superseded(&mut control, &self.candidate.app, self.progress).await?;
-        for (replay, _) in Box::pin(sampler.run(plans)).await? {
-            // The warnings are in the report.
-            self.candidate.compare(&mut control, &replay, &self.settings.promotion, &|_| {}).await?;
-        }
-        let has_run = |topic: &&String| self.candidate.compared.iter().any(|diff| diff.has_run(topic));
-        self.unevaluated = sampler.tasks.keys().filter(|topic| !has_run(topic)).cloned().collect();
-        self.candidate.decide(&mut control, &self.settings.promotion, self.progress).await?;
-        self.require_passes()?;
-        if self.candidate.compared.is_empty() && self.is_upgrade && !self.settings.allow_unevaluated {
-            return Err(self.nothing_evaluated());
-        }
-        Ok(())
+    /// A check before the replays fails, or a replay cannot be run.
+    pub async fn replay(&mut self) -> Result<Vec<Replay>, Stop> {
+        Box::pin(self.check()).await?;
+        let (sampler, plans) = Box::pin(self.sample()).await?;
+        delete_superseded(&mut self.connect.control().await?, &self.candidate.app, self.progress).await?;
+        Ok(Box::pin(sampler.run(plans)).await?.into_iter().map(|(replay, _)| replay).collect())
     }
 
-    fn require_passes(&self) -> Result<(), Stop> {
-        let blocked = self
-            .candidate
-            .compared
-            .iter()
-            .filter_map(|it| Some((it, gate::check(it, &self.settings.promotion).ok()??)));
-        let Some((diff, blocker)) = blocked.max_by_key(|(diff, _)| diff.summary.verdict.decision) else {
-            return Ok(());
-        };
-        let ReleaseSettings { command, file, .. } = &self.settings;
-        let decision = diff.summary.verdict.decision;
-        let accept =
-            blocker.accepted_by.as_ref().map(|it| format!(" (`if = {it:?}` accepts this)")).unwrap_or_default();
-        let mut next = match decision {
-            Decision::Fail => format!(
-                "release a corrected version; or if the change is intended, add a rule or a score to {file}{accept}, and run `{command}`"
-            ),
-            _ if diff.summary.counts.unjudged > 0 => format!(
-                "remove the cause, or list the task under `recorded` in {file}{accept}, and run `{}`",
-                self.settings.retry_command()
-            ),
-            _ => format!(
-                "remove the cause or change {file}{accept}, and replay newer jobs with `{}`",
-                self.settings.retry_command()
-            ),
-        };
-        if self.phase() == AppPhase::Canary {
-            next = format!("its canary is still running, so run `arqon app undo {}` first; then {next}", self.name);
+    /// Replays, compares and asks the gate, unless it is a hotfix. The cluster stores a failure as a refusal.
+    ///
+    /// # Errors
+    /// The version does not pass, or a check before the replays fails.
+    pub async fn evaluate(&mut self) -> Result<(), Stop> {
+        if self.settings.promotion.hotfix.is_some() {
+            Box::pin(self.check()).await?;
+        } else {
+            let replays = self.replay().await?;
+            let mut control = self.connect.control().await?;
+            let (candidate, options) = (&mut self.candidate, &self.settings.promotion);
+            let comparisons = async {
+                for replay in &replays {
+                    // The report has the warnings.
+                    candidate.compare(&mut control, replay, options, &|_| {}).await?;
+                }
+                candidate.decide(&mut control, options, self.progress).await
+            };
+            self.judgement = Some(waiting_for("the comparison of the results", self.progress, comparisons).await?);
         }
-        // Without any success, the blocker only says that the minimum number of jobs is not met.
-        let has_successes = diff.summary.counts.both_succeeded() > 0;
-        let cause = match has_successes {
-            true => blocker.reason.replace("--min-jobs", "min_jobs"),
-            false => diff.summary.verdict.to_string(),
-        };
-        let reason = format!("{} is not released: {}: {cause}", self.name, diff.replay.spec.source);
-        Err(Stop { has_failed: decision == Decision::Fail, ..Stop::new(reason, next) })
+        self.require_pass()
+    }
+
+    fn require_pass(&self) -> Result<(), Stop> {
+        let is_open = |it: &&Judgement| it.decision() != Decision::Pass && self.settings.promotion.overrides.is_none();
+        match self.judgement.as_ref().filter(is_open) {
+            None if self.unconfirmed.is_empty() => Ok(()),
+            judgement => Err(self.refusal(judgement.unwrap_or(&Judgement::default()))),
+        }
     }
 
     /// Runs the canary, if any, and promotes. Call it after [`Self::evaluate`] has passed.
     ///
     /// # Errors
     /// The canary is rolled back or has too few jobs, or the control plane rejects the promotion.
-    pub async fn promote(&mut self) -> Result<Change, Stop> {
+    pub async fn promote(&self) -> Result<Change, Stop> {
         let step = self.first_step();
-        if self.phase() == AppPhase::Canary {
-            return Box::pin(self.complete_canary()).await;
+        if self.candidate.phase != AppPhase::Canary || !step.is_trial() {
+            let mut control = self.connect.control().await?;
+            let promoted = self.candidate.promote(&mut control, &step, &|_| {});
+            let change = waiting_for("the promotion", self.progress, promoted).await.map_err(|it| self.blocked(it))?;
+            let Some(CanaryOptions { share, .. }) = step.canary else { return Ok(change) };
+            let (name, share) = (self.candidate.name(), share * 100.0);
+            (self.progress)(Progress::Notice(format!("{name} is a canary, and gets {share}% of the new pipelines")));
         }
-        let share = step.canary.as_ref().map(|canary| canary.share * 100.0);
-        let PromoteOptions { check, queue_checks, .. } = self.settings.promotion.clone();
-        let options = PromoteOptions { check, queue_checks, without_replay: self.unevaluated.clone(), ..step };
-        let mut control = self.connect.control().await?;
-        let change = self.candidate.promote(&mut control, &options, &|_| {}).await?;
-        let Some(share) = share else { return Ok(change) };
-        self.notify(format!("{} is a canary, and gets {share}% of the new pipelines", self.name));
         Box::pin(self.complete_canary()).await
-    }
-
-    /// # Errors
-    /// Another release or an undo has replaced the version since its promotion.
-    pub fn require_live(&self, app: &AppStatus) -> Result<(), Stop> {
-        self.check_phase(app, false)
-    }
-
-    /// The queues of an upgrade whose code no replay has run.
-    pub fn unevaluated(&self) -> &[String] {
-        if self.is_upgrade { &self.unevaluated } else { &[] }
     }
 
     /// The app's status, once the workers of its replaced versions can stop or `timeout` has passed.
@@ -393,18 +317,21 @@ impl<'a> Release<'a> {
     /// The control plane is unreachable.
     pub async fn wait_for_drain(&self, timeout: Duration) -> Result<AppStatus, Error> {
         let deadline = Instant::now() + timeout;
-        loop {
-            let status =
-                describe(&mut self.connect.control().await?, &self.candidate.app.name, true, self.progress).await?;
-            let is_busy = |it: &AppVersionStatus| match record(it).phase() {
-                AppPhase::Draining => true,
-                AppPhase::Retired => has_workers(it) && it.can_stop != Some(true),
-                _ => false,
-            };
-            if !status.versions.iter().any(is_busy) || Instant::now() >= deadline {
-                return Ok(status);
+        let is_busy = |it: &AppVersionStatus| match record(it).phase() {
+            AppPhase::Draining => true,
+            AppPhase::Retired => has_workers(it) && it.can_stop != Some(true),
+            _ => false,
+        };
+        let drained = async {
+            loop {
+                let mut control = self.connect.control().await?;
+                let status = describe(&mut control, &self.candidate.app.name, true, self.progress).await?;
+                if !status.versions.iter().any(is_busy) || Instant::now() >= deadline {
+                    return Ok(status);
+                }
+                sleep(POLL_INTERVAL).await;
             }
-            sleep(POLL_INTERVAL).await;
-        }
+        };
+        waiting_for("the old version to finish its pipelines", self.progress, drained).await
     }
 }

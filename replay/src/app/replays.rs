@@ -59,9 +59,10 @@ pub async fn replay(
     let mut candidate = Candidate::of_app(&client, &mut control, &app, version).await?;
     candidate.queues.retain(|queue| !options.skip.contains(&queue.topic));
     candidate.find_results().await?;
-    let (replayed, others): (Vec<_>, _) = candidate.queues.into_iter().partition(|it| it.has_results && !it.is_unsafe);
+    let (replayed, others): (Vec<_>, _) =
+        candidate.queues.into_iter().partition(|it| it.has_results && it.not_run.is_none());
     for queue in others {
-        let reason = if queue.is_unsafe { "is not replay_safe" } else { "has no earlier results" };
+        let reason = if queue.not_run.is_some() { "is not replay_safe" } else { "has no earlier results" };
         progress(Progress::Notice(format!("{} {reason}, and is not replayed", queue.topic)));
     }
     let versions = [Some(version), live.as_deref().filter(|_| options.baseline)];

@@ -44,10 +44,6 @@ pub struct SampleSettings {
 #[derive(Clone, Debug)]
 pub struct Task {
     pub not_run: Option<NotRun>,
-    /// The version adds it, renames it or newly declares it safe.
-    pub is_new: bool,
-    /// Workers of the live version can replay it. Known after [`Sampler::plan`].
-    pub live_runs: bool,
     /// A sampled pipeline has reached it when it was recorded. Known after [`Sampler::plan`].
     pub has_jobs: bool,
     operator_type: String,
@@ -96,9 +92,8 @@ impl<'a> Sampler<'a> {
             let is_listed = sampler.settings.recorded.contains(&topic);
             queue.not_run = queue.not_run.or(is_declared_unsafe.then_some(NotRun::NotReplaySafe));
             queue.not_run = queue.not_run.or(is_listed.then_some(NotRun::Listed));
-            let is_new = !sampler.live().is_empty() && (queue.version.is_empty() || sampler.was_unsafe(&topic, &queue));
             let not_run = queue.not_run.clone();
-            let task = Task { not_run, is_new, live_runs: false, has_jobs: false, operator_type: served.operator_type };
+            let task = Task { not_run, has_jobs: false, operator_type: served.operator_type };
             sampler.tasks.insert(topic.clone(), task);
             sampler.queues.insert(topic, queue);
         }
@@ -200,7 +195,6 @@ impl<'a> Sampler<'a> {
                 queue.can_rerun = workers.missing([old]).await?.is_empty();
             }
             if let Some(task) = self.tasks.get_mut(&topic) {
-                task.live_runs = queue.can_rerun;
                 task.has_jobs = reached.contains(&topic);
             }
             self.queues.insert(topic, queue);

@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use arqon_admin::{Progress, counted};
-use arqon_compare::Decision;
+use arqon_admin::Progress;
 use arqon_proto::wire::{AppPhase, AppStatus};
 use arqon_replay::PromoteOptions;
 use arqon_replay::app::{self, Release, ReleaseSettings, Stop};
 use serde_json::{Value, json};
 
-use super::parse_version;
+use super::{parse_version, report};
 use crate::command::release_file::ReleaseFile;
-use crate::command::replay::EXIT_CODE_DIFFERENCES;
-use crate::command::reports::{self, ReportArgs, apply_decision};
+use crate::command::replay::{EXIT_CODE_DIFFERENCES, VerdictArgs};
+use crate::command::reports::{Report, ReportArgs};
 use crate::connect::ConnectControl;
 use crate::progress::warn;
 use crate::signals::StopSignals;
@@ -29,6 +28,11 @@ pub struct ReleaseArgs {
     /// TOML file of rules, scores, sample and canary [default: arqon-release.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    #[command(flatten)]
+    verdict: VerdictArgs,
+    /// Skip the replay and the canary, and move open pipelines to the version. The audit log records the reason
+    #[arg(long, value_name = "REASON", conflicts_with = "accept")]
+    hotfix: Option<String>,
     /// Replay again, and release the version even if it was rolled back or replaced
     #[arg(long)]
     retry: bool,
@@ -53,17 +57,32 @@ pub struct ReleaseArgs {
     connect: ConnectControl,
 }
 
+/// A word of a shell command.
+fn quoted(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|it| it.is_alphanumeric() || "_-.:@%/+=,".contains(it));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 impl ReleaseArgs {
     /// The command as messages repeat it.
     fn command(&self) -> String {
         let (app, version) = &self.target;
-        let file = self.file.iter().map(|path| format!(" --file {}", path.display()));
-        let queues = self.queues.iter().map(|queue| format!(" --queue {queue}"));
-        let removed = self.remove.iter().map(|queue| format!(" --remove {queue}"));
-        let replaced = self.replaces.iter().map(|version| format!(" --replaces {version}"));
-        let retry = self.retry.then(|| " --retry".to_owned());
-        let flags = String::from_iter(file.chain(queues).chain(removed).chain(replaced).chain(retry));
-        format!("arqon app release {app}@{version}{flags}")
+        let file = self.file.as_ref().map(|path| path.display().to_string());
+        let flags = [
+            ("--file", file.as_slice()),
+            ("--queue", &self.queues),
+            ("--remove", &self.remove),
+            ("--replaces", self.replaces.as_slice()),
+            ("--hotfix", self.hotfix.as_slice()),
+            ("--override", self.verdict.overrides.as_slice()),
+            ("--accept", &self.verdict.accept),
+        ];
+        let mut command = format!("arqon app release {}", quoted(&format!("{app}@{version}")));
+        command.extend(self.retry.then_some(" --retry"));
+        for (flag, values) in flags {
+            command.extend(values.iter().map(|value| format!(" {flag} {}", quoted(value))));
+        }
+        command
     }
 
     fn settings(&self, file: &ReleaseFile) -> Result<ReleaseSettings, Failure> {
@@ -72,6 +91,9 @@ impl ReleaseArgs {
             canary: file.canary()?,
             check,
             queue_checks,
+            accept: self.verdict.accept.clone(),
+            overrides: self.verdict.overrides.clone(),
+            hotfix: self.hotfix.clone(),
             queues: self.queues.clone(),
             remove: self.remove.clone(),
             replaces: self.replaces.clone(),
@@ -79,7 +101,7 @@ impl ReleaseArgs {
         };
         Ok(ReleaseSettings {
             promotion,
-            sample: file.sample(),
+            sample: Some(file.sample()),
             baseline: file.baseline,
             recorded: file.recorded_queues(),
             allow_unevaluated: file.allow_unevaluated,
@@ -99,21 +121,25 @@ pub(super) async fn release(args: ReleaseArgs) -> Result<(), Failure> {
     let file = ReleaseFile::read(args.file.as_deref())?;
     let settings = args.settings(&file)?;
     let (app, version) = &args.target;
-    let mut document = json!({ "app": app, "version": version, "changed": false, "reports": [], "unevaluated": [] });
+    let mut document = json!({
+        "app": app, "version": version, "changed": false, "reports": [], "unevaluated": [],
+        "verdict": null, "findings": [], "coverage": {}, "command": null,
+    });
     let mut failure = None;
     let mut signals = StopSignals::listen()?;
     let ended = tokio::select! {
-        ended = Box::pin(run(&args, &file, settings, &mut document)) => ended,
+        ended = Box::pin(run(&args, settings, &mut document)) => ended,
         () = signals.wait() => Err(Stop {
             next: Some(format!("continue with `{}`", args.command())),
             ..Failure::failed("the release was interrupted; a canary that it has started keeps running").into()
         }),
     };
-    if let Err(Stop { error, next, has_failed }) = ended {
+    if let Err(Stop { error, next, command, has_failed }) = ended {
         let next = next.unwrap_or_else(|| format!("remove the cause, and run `{}`", args.command()));
         document["outcome"] = json!(if has_failed { "failed" } else { "stopped" });
         document["reason"] = json!(error.to_string());
         document["next"] = json!(next);
+        document["command"] = json!(command);
         let stopped = Failure::from(error).followed_by(format_args!("\nnext: {next}"));
         failure = Some(if has_failed { stopped.with_code(EXIT_CODE_DIFFERENCES) } else { stopped });
     }
@@ -129,12 +155,7 @@ impl From<Failure> for Stop {
     }
 }
 
-async fn run(
-    args: &ReleaseArgs,
-    file: &ReleaseFile,
-    settings: ReleaseSettings,
-    document: &mut Value,
-) -> Result<(), Stop> {
+async fn run(args: &ReleaseArgs, settings: ReleaseSettings, document: &mut Value) -> Result<(), Stop> {
     let (app, version) = &args.target;
     let opened = Release::open(&args.connect, app, version, settings, &warn).await;
     if !args.dry_run && !opened.as_ref().is_ok_and(Release::is_live) {
@@ -151,15 +172,20 @@ async fn run(
         return Ok(());
     } else {
         let evaluated = release.evaluate().await;
-        report(args, file, &mut release, document)?;
+        report(args, &release, document)?;
         evaluated?;
         document["changed"] = json!(release.promote().await?.changed);
-        args.print(format_args!("{app}@{version} is live"))?;
+        let exception = match (&args.hotfix, &args.verdict.overrides) {
+            (Some(_), _) => " as a hotfix, without a replay",
+            (None, Some(_)) => " by an override",
+            (None, None) => "",
+        };
+        args.print(format_args!("{app}@{version} is live{exception}"))?;
     }
     document["outcome"] = json!("live");
     match release.wait_for_drain(if args.dry_run { Duration::ZERO } else { args.wait }).await {
         Ok(status) => {
-            release.require_live(&status)?;
+            release.require_current(&status)?;
             report_old_versions(args, &status, document)?;
         }
         Err(error) => warn(Progress::Warning(format!("whether the old workers can stop is unknown: {error}"))),
@@ -167,40 +193,21 @@ async fn run(
     Ok(())
 }
 
-fn report(
-    args: &ReleaseArgs,
-    file: &ReleaseFile,
-    release: &mut Release<'_>,
-    document: &mut Value,
-) -> Result<(), Failure> {
+fn report(args: &ReleaseArgs, release: &Release<'_>, document: &mut Value) -> Result<(), Failure> {
     document["unevaluated"] = json!(release.unevaluated());
-    let unevaluated = release.unevaluated().join(", ");
-    let mut diffs = Vec::new();
-    for (blocker, diff) in release.reports() {
-        diff.about.warnings.iter().for_each(|warning| warn(Progress::Warning(warning.clone())));
-        let has_passed = diff.summary.verdict.decision == Decision::Pass;
-        if has_passed == blocker.is_some() {
-            let blocker = blocker.as_ref().map(|blocker| blocker.reason.clone());
-            apply_decision(diff, blocker, file.condition.as_deref().unwrap_or_default());
-        }
-        diffs.push(&*diff);
-    }
-    diffs.sort_by_key(|diff| diff.summary.verdict.decision);
-    document["reports"] = diffs.iter().map(|diff| reports::document(diff)).collect();
-    args.reports.write(&diffs)?;
-    if !unevaluated.is_empty() {
-        args.print(format_args!("not evaluated: the code of {unevaluated}"))?;
-    }
-    let unlisted_count: u64 = diffs.iter().map(|diff| diff.summary.counts.unlisted_calls).sum();
-    document["unevaluated_side_calls"] = json!(unlisted_count);
-    if unlisted_count > 0 {
-        let jobs = counted(unlisted_count, "job");
-        args.print(format_args!(
-            "not evaluated: what {jobs} would do only with effects, because their code tests has_effects or their \
-             worker records no calls"
-        ))?;
-    }
-    Ok(())
+    let Some((judgement, diffs)) = release.judged() else { return Ok(()) };
+    let reports = Report::all(diffs, judgement);
+    document["verdict"] = json!(judgement.decision());
+    document["findings"] = json!(judgement.findings);
+    document["coverage"] = json!(judgement.coverage);
+    document["reports"] = json!(reports);
+    document["unevaluated_side_calls"] = json!(report::unlisted_count(diffs));
+    args.reports.write(&reports)?;
+    let is_used = |name: &&String| judgement.findings.iter().any(|finding| finding.name.as_ref() == Some(*name));
+    let unused = args.verdict.accept.iter().filter(|name| !is_used(name));
+    let unused = unused.map(|name| format!("--accept {name} names no finding"));
+    report::warnings(unused, diffs).into_iter().for_each(|warning| warn(Progress::Warning(warning)));
+    args.print(report::lines(judgement, diffs, &reports, &release.not_run()).join("\n"))
 }
 
 fn report_old_versions(args: &ReleaseArgs, status: &AppStatus, document: &mut Value) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use arqon_compare::ReasonKind;
 use arqon_proto::wire::OperatorRegistration;
 use arqon_replay::eval::Set;
 use arqon_replay::pipeline::{Action, MissingWorker, NotRun, Plan, PlanOptions};
-use arqon_replay::{Check, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
+use arqon_replay::{Check, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter};
 use tokio::time::{Instant, sleep};
 
 use super::bus::{Bus, BusArgs};
@@ -17,7 +17,7 @@ use super::until_stopped;
 use super::workers::{Workers, command_count};
 use crate::command::release_file::ReleaseFile;
 use crate::command::replay::{ScoreArgs, exit_for};
-use crate::command::reports::{self, ReportArgs, add_warning, apply_decision};
+use crate::command::reports::{Report, ReportArgs};
 use crate::progress::warn;
 use crate::{Failure, output};
 
@@ -61,6 +61,9 @@ pub struct RunArgs {
     /// 'data.changed_rate < 0.01'
     #[arg(long = "if", value_name = "EXPRESSION", value_parser = parse_filter)]
     condition: Option<String>,
+    /// Accept this finding, as for `arqon app release`; repeatable
+    #[arg(long, value_name = "NAME")]
+    accept: Vec<String>,
     /// Release file whose rules, score, condition and recorded steps apply where no argument sets them [default:
     /// arqon-release.toml, if it exists]
     #[arg(long, value_name = "FILE")]
@@ -89,27 +92,22 @@ pub(super) async fn run(mut args: RunArgs) -> Result<(), Failure> {
         return Err(Failure::usage("--baseline needs recorded results; judge an imported set with --score"));
     }
     let is_unscored = options.score.is_none() && !set.is_imported();
-    let mut diff = until_stopped(supervise(&args, &set, options)).await?;
-    if let Some(condition) = args.condition.as_ref().or(file.condition.as_ref()) {
-        let check = Check { condition: Some(condition.clone()), ..Check::default() };
-        let options = PromoteOptions { check, ..PromoteOptions::default() };
-        let blocker = promotion_blocker(&diff, &options)?;
-        apply_decision(&mut diff, blocker, condition);
-    }
-    let has_changed = diff
-        .summary
-        .verdict
-        .reasons
-        .iter()
-        .any(|reason| matches!(reason.kind, ReasonKind::Changed | ReasonKind::ChangedCalls));
-    if is_unscored && has_changed && diff.summary.counts.changed > 0 && !args.baseline {
-        add_warning(&mut diff, noise_advice(&set));
-    }
-    args.reports.write(&[&diff])?;
+    let diff = until_stopped(supervise(&args, &set, options)).await?;
+    let check = Check { condition: args.condition.or(file.condition), ..Check::default() };
+    let judgement = PromoteOptions { check, accept: args.accept, ..PromoteOptions::default() }.judge(&diff)?;
+    let mut report = Report::new(&diff, &judgement.findings);
+    let has_changed =
+        judgement.open().any(|finding| matches!(finding.kind, ReasonKind::Changed | ReasonKind::ChangedCalls));
+    report.about.warnings.extend((is_unscored && has_changed && !args.baseline).then(|| noise_advice(&set)));
+    report.about.warnings[diff.about.warnings.len()..].iter().for_each(|it| warn(Progress::Warning(it.clone())));
+    args.reports.write(std::slice::from_ref(&report))?;
     if args.reports.json {
-        output::ignore_closed(output::json(&reports::document(&diff)))?;
+        report.summary.rule_warnings.iter().for_each(|warning| warn(Progress::Warning(warning.to_string())));
+        output::ignore_closed(output::json(&serde_json::json!(report)))?;
+    } else {
+        output::ignore_closed(output::line(report.terminal()))?;
     }
-    exit_for(&diff.summary.verdict)
+    exit_for(&report.summary.verdict)
 }
 
 /// Runs the bus and the workers for the duration of the comparison.

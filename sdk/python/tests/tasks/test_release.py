@@ -81,7 +81,7 @@ def test_an_upgrade_needs_declarations_and_says_when_the_old_workers_can_stop(sh
     assert (replay_count(shop), shop.status("1")["phase"]) == (before, "live")
     code, output, _ = shop.arqon("app", "release", f"{shop.name}@3", "--junit", "report.xml", "--wait", "2m")
     assert code == 0
-    assert f"The code of {shop.name}-mail was not run" in " ".join(output.split())
+    assert f"  {shop.name}-mail: 0 (not replay_safe)\n  {shop.name}-order: 12\n" in output
     assert output.splitlines()[-1].endswith("its workers can stop")
     assert 'failures="0"' in (shop.directory / "report.xml").read_text()
     assert len(mailed) == 12
@@ -96,7 +96,7 @@ def test_an_upgrade_without_a_step_to_run_needs_the_file(shop):
     shop.start("2", tasks(shop, hand_over), replay_safe=False)
     code, document = shop.release("2")
     assert code == 1
-    assert "allow_unevaluated = true" in document["next"]
+    assert document["command"].endswith(f" --accept {shop.name}:untested")
     shop.write_file("allow_unevaluated = true")
     code, document = shop.release("2")
     assert (code, len(document["unevaluated"])) == (0, 2)
