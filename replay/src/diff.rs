@@ -75,7 +75,7 @@ pub struct Diff {
     pub groups: BTreeSet<String>,
     /// For the replay of a queue, it has one step.
     pub plan: Plan,
-    /// By topic, for the steps that the compared jobs reached.
+    /// By topic, for the source and the steps that the compared jobs reached.
     pub steps: BTreeMap<String, StepCoverage>,
     /// The jobs whose original results come from the replayed version itself.
     pub own_count: usize,

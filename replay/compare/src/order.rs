@@ -17,7 +17,7 @@ pub(crate) struct Reordered {
     /// A hash of the old keys in their order.
     keys: u64,
     pair_count: u64,
-    /// It is no record, even if its keys never vary: it has probabilities, or its new order is the reverse of a long one.
+    /// It is no record, even if its keys never vary: its values descend, or a long one is reversed.
     is_like_ranking: bool,
 }
 
@@ -46,9 +46,8 @@ impl Reordered {
             [values.clone().rev().is_sorted(), values.is_sorted()]
         });
         let keys = old.iter().fold(0, |hash, (name, _)| xxh3_64_with_seed(name.as_bytes(), hash));
-        let has_probabilities = old.iter().filter_map(value).all(|value| (0.0..=1.0).contains(&value));
         let is_reversed = is_sorted[1] == [is_sorted[0][1], is_sorted[0][0]];
-        let is_like_ranking = (is_sorted[0][0] && has_probabilities) || (old.len() > 2 && is_reversed);
+        let is_like_ranking = is_sorted[0][0] || (old.len() > 2 && is_reversed);
         (is_sorted[0] != [true; 2]).then_some(Self {
             is_sorted,
             keys,

@@ -66,14 +66,11 @@ fn paint(text: &str, code: &str, colour: bool) -> String {
 
 fn classes(counts: &Counts, colour: bool) -> Vec<String> {
     let mut lines = vec![counted(counts.selected(), "job")];
-    if counts.jobs == 0 {
-        return lines;
-    }
     let bar = bar(counts).map(|(class, width)| {
         let (mark, code) = style(class);
         paint(&mark.to_string().repeat(width), code, colour)
     });
-    lines.push(bar.concat());
+    lines.extend((counts.jobs > 0).then(|| bar.concat()));
     for class in Class::ALL.into_iter().filter(|class| counts.of(*class) > 0) {
         let (mark, code) = style(class);
         let number = counts.of(class);

@@ -11,6 +11,8 @@ use crate::pipeline::{Action, Plan};
 use crate::results::payload_of;
 use crate::{DiffOptions, Replay};
 
+const ERROR_LENGTH_MAX: usize = 200;
+
 /// What the compared jobs show about one step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StepCoverage {
@@ -106,7 +108,7 @@ impl<'a> Tally<'a> {
             options,
             is_for_promotion,
             comparison,
-            found: Found::default(),
+            found: Found { steps: [(plan.shape.source.clone(), StepCoverage::default())].into(), ..Found::default() },
             live,
             baseline_mismatch_count: 0,
             outage_count: 0,
@@ -156,8 +158,10 @@ impl<'a> Tally<'a> {
         let is_dead_letter = |producer: &Producer<'_>| has_failed && producer.version.is_empty();
         let is_live = producers.iter().all(|producer| is_dead_letter(producer) || self.is_live(producer));
         // The versions of a set are not those of the bus that runs it.
-        if self.plan.selection.is_some() && rerun.is_none() {
-            if !is_live {
+        if self.plan.selection.is_some() {
+            let counts =
+                if rerun.is_some() { reference.ran.iter().all(|topic| self.reruns_live(topic)) } else { is_live };
+            if !counts {
                 self.found.not_live_count += usize::from(self.comparison.forget(job));
                 return Ok(());
             }
@@ -185,6 +189,12 @@ impl<'a> Tally<'a> {
         *is_own || self.plan.runs_on(topic).is_none_or(is_reference)
     }
 
+    /// False if another version has gone live since the replay started.
+    fn reruns_live(&self, topic: &str) -> bool {
+        let old = self.plan.shape.queues.get(topic).filter(|old| !old.version.is_empty());
+        old.is_none_or(|old| self.is_live(&Producer { topic, id: &old.operator, version: &old.version, is_own: false }))
+    }
+
     fn has_baseline_of(&self, Producer { topic, version, .. }: &Producer<'_>) -> bool {
         matches!(self.plan.steps.get(*topic), Some(Action::Run { baseline: Some(it), .. }) if it == version)
     }
@@ -200,7 +210,13 @@ impl<'a> Tally<'a> {
             return Ok(None);
         };
         match (stale, rerun.as_ref().and(recorded.as_ref())) {
-            (Some((topic, new)), _) if new.failure.is_some() => {
+            (Some((topic, new @ Outcome { failure: Some(error), .. })), _) => {
+                // A verdict is stored, so its reasons quote no errors.
+                if self.step(topic).run_count == 0 {
+                    let error =
+                        String::from_iter(error.lines().last().unwrap_or_default().chars().take(ERROR_LENGTH_MAX));
+                    self.found.warnings.push(format!("{topic} fails on the recorded input of job {job}: {error:?}"));
+                }
                 let reason = format!(
                     "{topic} fails on an input that the old version recorded, because the step before it is not run"
                 );

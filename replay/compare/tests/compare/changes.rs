@@ -33,10 +33,10 @@ fn every_changed_path_is_listed_and_a_changed_call_has_all_its_arguments() {
 #[test]
 fn a_ranking_with_constant_keys_must_keep_its_order_but_a_record_need_not() {
     for (old, new, is_lost) in [
-        (r#"{"a":30,"b":20,"c":10}"#, r#"{"c":10,"b":20,"a":30}"#, true),
-        (r#"{"yes":0.9,"no":0.1}"#, r#"{"no":0.1,"yes":0.9}"#, true),
+        (r#"{"a":10,"b":20,"c":30}"#, r#"{"c":30,"b":20,"a":10}"#, true),
+        (r#"{"yes":1.9,"no":0.1}"#, r#"{"no":0.1,"yes":1.9}"#, true),
         (r#"{"min":1,"max":7}"#, r#"{"max":7,"min":1}"#, false),
-        (r#"{"total":12,"net":10,"tax":2}"#, r#"{"net":10,"tax":2,"total":12}"#, false),
+        (r#"{"net":10,"total":12,"tax":2}"#, r#"{"net":10,"tax":2,"total":12}"#, false),
     ] {
         let summary = compared("", &vec![(Some(succeeded(old)), Some(succeeded(new)), None); 20]);
         assert_eq!(reasons(&summary) == [ReasonKind::Reordered], is_lost, "{old}");

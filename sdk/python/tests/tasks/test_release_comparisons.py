@@ -1,14 +1,15 @@
 """What the comparison of a release makes of recorded answers, dead letters and reruns of the live version."""
 
+import json
 import random
 from contextlib import ExitStack, suppress
 from itertools import count
 
 import pytest
 
-from arqonbus import JobFailed
+from arqonbus import JobFailed, Retry
 
-from .releasing import TIMEOUT, Deployment
+from .releasing import TIMEOUT, Deployment, wait_until
 
 _numbers = count()
 
@@ -82,6 +83,7 @@ def test_a_failure_on_a_recorded_input_is_not_evaluated_and_hides_no_earlier_cha
     counts = report["summary"]["counts"]
     assert (counts["unjudged"], counts["changed"], counts["newly_failing"]) == (11, 1, 0)
     assert "an input that the old version recorded" in report["reasons"]["unjudged"]
+    assert any("currency" in warning for warning in report["about"]["warnings"])
     [call] = report["summary"]["worst"][0]["calls"]
     assert call["arguments"] == [{"name": "n", "old": "3", "new": "-1", "is_changed": True}]
     assert [it["topic"].split("-")[1] for it in report["about"]["steps"]] == ["route.jobs", "decide.jobs", "load.jobs"]
@@ -117,3 +119,29 @@ def test_jobs_that_fail_on_both_versions_during_an_outage_are_no_evidence(desk):
     down.update(range(9))
     report = desk.refused(define)
     assert (report["summary"]["counts"]["both_failed"], list(report["reasons"])) == (9, ["outage"])
+
+
+def test_dead_lettered_jobs_are_compared(desk):
+    def define(task, version):
+        def share(n: int) -> int:
+            if (n, version) == (0, "1"):
+                raise Retry(0, "not yet")
+            return n
+
+        return task("share")(share)
+
+    desk.go_live(define, job_count=3)
+    wait_until(lambda: "not yet" in desk.local.run("dead", "list", desk.source.topic, "--json"))
+    desk.deploy(define, "2")
+    desk.local.run(
+        "replay",
+        "start",
+        "--source",
+        desk.source.topic,
+        f"--operator={desk.name}-share@2",
+        "--name",
+        desk.name,
+        "--wait",
+    )
+    counts = json.loads(desk.arqon("replay", "diff", desk.name, "--json")[1])["summary"]["counts"]
+    assert (counts["equal"], counts["newly_fixed"]) == (2, 1)
