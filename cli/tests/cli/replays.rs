@@ -398,7 +398,7 @@ fn invalid_replay_requests_are_rejected_with_the_reason() {
         succeed(&mut cluster.arqon(&wait), b"");
         assert!(fail(&mut cluster.arqon(&wait), b"", 1).contains("idle"));
         let promoted = run(&mut cluster.arqon(&["replay", "promote", "idle", "--retire", "1"]), b"");
-        assert!(String::from_utf8_lossy(&promoted.stderr).contains("cannot promote x@2: its replay is not done"));
+        assert!(String::from_utf8_lossy(&promoted.stderr).contains("its replay is not done"));
         assert_eq!(promoted.status.code(), Some(1));
         succeed(&mut cluster.arqon(&["replay", "cancel", "idle"]), b"");
         let lenient = ["replay", "promote", "idle", "--retire", "1", "--if", "data.newly_failing == 0"];

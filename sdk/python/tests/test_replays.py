@@ -123,7 +123,7 @@ def test_skipped_jobs_make_the_verdict_inconclusive(bus: BusClient, jobs: str, o
     diff = bus.replays.diff(name, absolute=1)
     assert (diff.verdict, diff.counts["equal"], diff.counts["skipped"]) == ("inconclusive", 5, 1)
     assert "Verdict: inconclusive. This sample could have missed" in repr(diff)
-    with pytest.raises(BusError, match=r"data\.skipped <= 1"):
+    with pytest.raises(BusError, match=":skipped"):
         bus.replays.promote(name, retire="1", absolute=1, condition="data.changed == 0")
     bus.replays.promote(name, retire="1", absolute=1, condition="data.skipped <= 1")
     manifest = next(iter(bus.consume(jobs.removesuffix("jobs") + "replays"))).json()

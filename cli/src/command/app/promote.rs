@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use arqon_replay::PromoteOptions;
+use arqon_compare::ReasonKind;
 use arqon_replay::app::{self, Change};
+use arqon_replay::{Obstacle, PromoteOptions};
 
 use super::checks::CheckArgs;
 use super::{parse_name, parse_optional_version, parse_version};
@@ -112,7 +113,17 @@ pub(super) async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     };
     let mut control = args.connect.control().await?;
     let client = args.connect.client().await?;
-    print(&app::promote(&client, &mut control, &name, &version, options, &warn).await?, args.json)
+    let mut refused = match app::promote(&client, &mut control, &name, &version, options, &warn).await {
+        Ok(change) => return print(&change, args.json),
+        Err(refused) => refused,
+    };
+    if let Some(Obstacle::Findings(judgement)) = refused.obstacle.as_deref()
+        && judgement.open().any(|finding| finding.kind == ReasonKind::NothingCompared)
+    {
+        let advice = format!("for evidence, run `arqon app replay {name}@{version}`, or pass --without-replay QUEUE");
+        refused.error = refused.error.with_advice(&advice);
+    }
+    Err(refused.into())
 }
 
 pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {

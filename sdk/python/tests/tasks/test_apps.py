@@ -93,21 +93,21 @@ def test_the_first_argument_is_a_name_only_with_a_version(local_bus):
 
 
 def test_a_release_checks_every_queue_and_an_undo_names_those_without_workers(team, caplog):
-    kept, changed, removed = map(team.queue, ("kept", "changed", "removed"))
+    kept, changed, removed, added = map(team.queue, ("kept", "changed", "removed", "added"))
     old = team.deploy("1", {"kept": same, "changed": same, "removed": same}, concurrency=7)
     team.run("promote", "1")
     team.deploy("2", {"kept": same, "changed": other, "added": same}, concurrency=9)
     wait_until(lambda: f"arqon app release {team.name}@2" in caplog.text)
     assert {team.served_by("kept"), team.served_by("changed")} == {"1"}
 
-    with pytest.raises(BusError, match=f"{changed}: it has no replay.*{kept}: it has no replay.*leave {removed} "):
+    with pytest.raises(BusError, match=f"(?s)added: it is new.*kept: it has had jobs.*leave {removed} .*app replay"):
         team.run("promote", "2")
     team.run("replay", "2")
-    with pytest.raises(BusError, match=f"--if '{changed}:data.changed <= 1'"):
+    with pytest.raises(BusError, match=f"add --accept {team.name}-added:untested --accept {team.name}-changed:result"):
         team.run("promote", "2", "--remove", removed)
     with pytest.raises(BusError, match="is not a queue of this version"):
         team.run("promote", "2", "--without-replay", "misspelt.jobs")
-    flags = ["--remove", removed, "--if", f"{changed}:data.changed <= 1"]
+    flags = ["--remove", removed, "--without-replay", added, "--accept", f"{team.name}-changed:result"]
     assert "passes all checks" in team.run("promote", "2", *flags, "--dry-run")
     assert (team.served_by("kept"), team.bus.queue_settings(kept).concurrency) == ("1", 7)
 
@@ -202,13 +202,13 @@ def test_a_step_that_an_undo_strands_fails_its_pipeline_and_can_be_retried_on_a_
         return bad.tasks[f"{team.name}-added"].call(x)
 
     bad = team.deploy("2", {"first": undo_and_hand_over, "added": same})
-    team.run("promote", "2", "--without-replay", first)
+    team.run("promote", "2", "--without-replay", first, "--without-replay", added)
     job = bad.tasks[f"{team.name}-first"].submit(1)
     with pytest.raises(BusError, match=f"{team.name}@2 is retired.*arqon dead retry {added}"):
         job.result(TIMEOUT)
 
     team.deploy("3", {"first": same, "added": other})
-    team.run("promote", "3", "--without-replay", first)
+    team.run("promote", "3", "--without-replay", first, "--without-replay", added)
     team.local.run("dead", "retry", added, "--yes")
     assert bad.tasks[f"{team.name}-first"].job(job.reference).result(TIMEOUT) == 2
 

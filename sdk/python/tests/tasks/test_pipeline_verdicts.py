@@ -87,16 +87,16 @@ def test_an_app_is_promoted_by_the_final_results_of_its_pipeline(letters):
     letters.deploy("1")
     letters.deploy("2", words=lambda text: text.split()[:2])
     letters.replay("2")
-    with pytest.raises(BusError, match=f"1 of 3 jobs have different results.*--if '{letters.split}:data.changed <= 1'"):
+    with pytest.raises(BusError, match=f"(?s)1 of 3 jobs .*--accept {letters.name}-split:result"):
         letters.promote("2")
-    with pytest.raises(BusError, match="different results"):
+    with pytest.raises(BusError, match="verdict fail"):
         letters.promote("2", "--without-replay", letters.split)
     assert "passes all" in letters.promote("2", "--dry-run", "--if", f"{letters.split}:data.changed <= 1")
 
     split = letters.deploy("3", words=lambda text: ["".join(text.split())])
     good = letters.replay("3")
     assert [step["diverged"] for step in letters.replays.diff(good).steps] == [0, 0, 0]
-    with pytest.raises(BusError, match="its own checks need its own replay"):
+    with pytest.raises(BusError, match="total: it has had jobs"):
         letters.promote("3", "--if", f"{letters.total}:false")
     with pytest.raises(BusError, match="exactly one queue"):
         letters.replays.promote(good, retire="1")
@@ -127,7 +127,7 @@ def test_each_job_names_the_step_at_which_it_diverged(letters):
     assert [(step["jobs"], step["diverged"]) for step in diff.steps] == [(3, 1)] * 3
     assert (diff.verdict, diff.summary["noise"]["jobs"], diff.score["worse"]) == ("fail", 3, 3)
     assert "diverged_at" in repr(diff)
-    with pytest.raises(BusError, match="different results"):
+    with pytest.raises(BusError, match="verdict fail"):
         letters.promote("2", "--if", "data.run_time_ratio > 0")
     assert "passes all" in letters.promote("2", "--dry-run", "--if", "data.run_time_ratio > 0 && data.changed <= 3")
 
@@ -140,7 +140,7 @@ def test_changed_calls_need_a_limit_and_recorded_steps_are_no_evidence(letters):
     waiver = ("--without-replay", letters.size)
     with pytest.raises(BusError, match="would have called"):
         letters.promote("2", *waiver, "--if", "data.newly_failing == 0")
-    with pytest.raises(BusError, match=f"{letters.size}: it has no replay"):
+    with pytest.raises(BusError, match="size: it has had jobs"):
         letters.promote("2", "--if", "data.changed_calls <= 1")
     assert "passes all" in letters.promote("2", *waiver, "--if", "data.changed_calls <= 1", "--dry-run")
 
@@ -157,9 +157,9 @@ def test_one_later_step_is_promoted_if_its_run_time_and_labels_allow(letters):
     assert diff.verdict == "pass"
     assert diff.run_time["ratio"] > 0
     # Load can only lengthen the sleep.
-    with pytest.raises(BusError, match="is false: run_time_p95_ms is"):
+    with pytest.raises(BusError, match="is false, run_time_p95_ms is"):
         letters.replays.promote(name, retire="1", condition="data.run_time_p95_ms < 40")
-    with pytest.raises(BusError, match="is false: run_time_ratio is"):
+    with pytest.raises(BusError, match="is false, run_time_ratio is"):
         letters.replays.promote(name, retire="1", condition="data.run_time_ratio == 0")
     with pytest.raises(BusError, match=f"some jobs of {letters.size} need gpu"):
         letters.replays.promote(name, retire="1")
