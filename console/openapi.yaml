@@ -74,6 +74,28 @@ paths:
                   jobs: { type: array, items: { $ref: "#/components/schemas/JobRow" } }
                   cursor: { type: [string, "null"], description: Null on the last page. }
         default: { $ref: "#/components/responses/Error" }
+  /pipelines:
+    get:
+      operationId: listPipelines
+      summary: List the pipelines of an app or of all queues, newest first
+      description: Each is listed once, as the job that started it. A job that was retried is left out in favour of its retry.
+      parameters:
+        - { name: app, in: query, schema: { type: string } }
+        - { name: state, in: query, schema: { type: array, items: { type: string } }, description: As in listJobs. }
+        - { name: ended_since, in: query, schema: { type: string }, description: "With an outcome as the state: a timestamp, or a duration ago such as 2h." }
+        - { name: limit, in: query, schema: { type: integer }, description: "1 to 1,000. The default is 50." }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [pipelines, partial]
+                properties:
+                  pipelines: { type: array, items: { $ref: "#/components/schemas/JobRow" } }
+                  partial: { type: boolean, description: "There may be more, because it reached the limit or has searched for 5 s." }
+        default: { $ref: "#/components/responses/Error" }
   /queues/{topic}/jobs/retry:
     parameters: [{ $ref: "#/components/parameters/topic" }]
     post:
@@ -568,6 +590,49 @@ paths:
             application/json:
               schema: { type: object, required: [apps], properties: { apps: { type: array, items: { $ref: "#/components/schemas/AppReport" } } } }
         default: { $ref: "#/components/responses/Error" }
+  /apps/{name}/replay:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: replayApp
+      summary: Start the replays that a release of this version would run
+      description: >-
+        They run in the console, and store no verdict. If the console stops meanwhile, the same request continues them.
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [version]
+              properties:
+                version: { type: string }
+                sample: { type: string, description: "This and the next two are as in the release file." }
+                baseline: { type: boolean }
+                recorded: { type: array, items: { type: string } }
+                retry: { type: boolean, description: "Discards the version's replays. Required if it was rolled back or replaced." }
+      responses:
+        "200":
+          description: OK
+          content: { application/json: { schema: { type: object, required: [replayed], properties: { replayed: { type: boolean, description: False if no retained job reaches a task that may run. } } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /apps/{name}/findings:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    get:
+      operationId: getAppFindings
+      summary: Ask what a promotion would find in the newest replays of a version
+      parameters: [{ name: version, in: query, required: true, schema: { type: string } }]
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [decision, jobs, findings]
+                properties:
+                  decision: { enum: [pass, inconclusive, fail] }
+                  jobs: { type: integer }
+                  findings: { type: array, items: { $ref: "#/components/schemas/Finding" } }
+        default: { $ref: "#/components/responses/Error" }
   /apps/{name}/promote:
     parameters: [{ $ref: "#/components/parameters/name" }]
     post:
@@ -583,16 +648,19 @@ paths:
               properties:
                 version: { type: string }
                 queue: { type: array, items: { type: string }, description: The queues that must have a worker. A first release needs all that are not Python tasks. }
+                hotfix: { type: string, description: "Why it is promoted without a replay, a canary or a drain." }
                 without_replay: { type: array, items: { type: string }, description: The queues to release without evidence. }
                 remove: { type: array, items: { type: string }, description: The queues that the new version may leave without a worker. }
                 replaces: { type: string, description: "For the first release: the version that has served so far." }
                 drain: { type: string, description: How long the replaced version may finish its pipelines. The default is 24h. }
                 drain_grace: { type: string, description: How long their jobs may be without workers. The default is 30s. }
+                accept: { type: array, items: { type: string }, description: The names of the findings to accept for this version. }
+                override: { type: string, description: "NAME@VERSION of this version, to promote it whatever its verdict. Needs admin:operators." }
                 rules: { type: string, description: "Comparison rules in TOML. Without them, every difference counts." }
                 group: { type: string, description: The worker group of the original results. }
                 condition:
                   type: string
-                  description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, the verdict must be pass.
+                  description: A further requirement, such as `data.changed_rate < 0.01`. It waives only the findings that it limits.
                 min_jobs: { $ref: "#/components/schemas/Int64", description: How many jobs must have succeeded in both versions. }
                 score: { type: string, description: A CEL expression over `input` and `result` that scores each result. }
                 score_by: { type: string, description: The input field that the score is broken down by. }
@@ -648,7 +716,7 @@ paths:
               required: [source, operator]
               properties:
                 source: { type: string, description: The jobs topic. }
-                operator: { type: string, description: TYPE@VERSION or ID@VERSION. }
+                operator: { type: string, description: "TYPE@VERSION, ID@VERSION or APP@VERSION." }
                 name: { type: string }
                 from: { type: string, description: "An offset, a timestamp, or a duration ago such as 2h." }
                 to: { type: string }
@@ -680,6 +748,7 @@ paths:
                 properties:
                   app: { type: [string, "null"], description: "The app of the replayed version, which only promoteApp releases." }
                   canary: { oneOf: [{ $ref: "#/components/schemas/CanaryStatus" }, { type: "null" }] }
+                  verdict: { oneOf: [{ $ref: "#/components/schemas/StoredVerdict" }, { type: "null" }] }
                   replay: { $ref: "#/components/schemas/ReplayStatus" }
                   promotions: { type: array, items: { $ref: "#/components/schemas/Promotion" } }
         default: { $ref: "#/components/responses/Error" }
@@ -701,7 +770,7 @@ paths:
         - name: condition
           in: query
           schema: { type: string }
-          description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, the verdict must be pass.
+          description: A further requirement, such as `data.changed_rate < 0.01`. It waives only the findings that it limits.
         - name: min_jobs
           in: query
           schema: { $ref: "#/components/schemas/Int64" }
@@ -717,14 +786,14 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [summary, steps, old_versions, groups, blocked, accepted_by]
+                required: [summary, steps, old_versions, groups, blocked, findings]
                 properties:
                   summary: { $ref: "#/components/schemas/Comparison" }
                   steps: { type: array, items: { $ref: "#/components/schemas/ReplayStep" }, description: Empty unless a pipeline was replayed. }
                   old_versions: { type: array, items: { type: string } }
                   groups: { type: array, items: { type: string }, description: The worker groups of the original results. }
                   blocked: { type: [string, "null"], description: Why these figures do not allow a promotion. }
-                  accepted_by: { type: [string, "null"], description: The narrowest condition that would allow it. }
+                  findings: { type: array, items: { $ref: "#/components/schemas/Finding" } }
         default: { $ref: "#/components/responses/Error" }
   /replays/{name}/jobs/{partition}/{offset}:
     parameters: [{ $ref: "#/components/parameters/name" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
@@ -768,11 +837,13 @@ paths:
               type: object
               properties:
                 retire: { type: array, items: { type: string }, description: The versions that get no more jobs. Optional for a canary. }
+                accept: { type: array, items: { type: string }, description: The names of the findings to accept for this version. }
+                override: { type: string, description: "NAME@VERSION of this version, to promote it whatever its verdict. Needs admin:operators." }
                 rules: { type: string, description: "Comparison rules in TOML. Without them, every difference counts." }
                 group: { type: string, description: The worker group of the original results. }
                 condition:
                   type: string
-                  description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, the verdict must be pass.
+                  description: A further requirement, such as `data.changed_rate < 0.01`. It waives only the findings that it limits.
                 min_jobs: { $ref: "#/components/schemas/Int64", description: How many jobs must have succeeded in both versions. }
                 score: { type: string, description: A CEL expression over `input` and `result` that scores each result. }
                 score_by: { type: string, description: The input field that the score is broken down by. }
@@ -927,6 +998,8 @@ components:
         run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
         pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "Null unless it has handed over." }
         handover: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }], description: "The job's own result, if that refers to its next step." }
+        step_of: { oneOf: [{ $ref: "#/components/schemas/JobRow" }, { type: "null" }], description: "For a later step or a member of a join, the job that started its pipeline." }
+        dropped: { type: boolean, description: "It was dead-lettered, and its dead letter was dropped, so it cannot be retried." }
         joined:
           type: [object, "null"]
           description: For the follow-up of a join, the jobs that it waits for. Only the first 200 are listed.
@@ -997,20 +1070,22 @@ components:
     AppReport:
       type: object
       description: The output of `arqon app status --json`, whose integers are numbers. These are its main members.
-      required: [name, live, canary, unserved, canaries, versions]
+      required: [name, live, canary, unserved, canaries, versions, verdicts]
       properties:
         name: { type: string }
         live: { type: [string, "null"] }
         canary: { type: [string, "null"] }
         unserved: { type: array, items: { type: string }, description: The queues without a worker. }
         canaries: { type: array, items: { $ref: "#/components/schemas/CanaryStatus" } }
+        verdicts: { type: array, items: { $ref: "#/components/schemas/StoredVerdict" }, description: Also of the versions that are not listed. }
         versions:
           type: array
           items:
             type: object
-            required: [version, phase, summary, since_ms, replaces, rolled_back, can_stop, queues]
+            required: [version, verdict, phase, summary, since_ms, replaces, rolled_back, can_stop, queues]
             properties:
               version: { type: string }
+              verdict: { oneOf: [{ $ref: "#/components/schemas/StoredVerdict" }, { type: "null" }] }
               phase: { enum: [live, canary, draining, retired, not promoted] }
               summary: { type: string }
               since_ms: { type: [integer, "null"] }
@@ -1028,6 +1103,29 @@ components:
                     pinned_jobs: { type: [integer, "null"] }
                     running_jobs: { type: [integer, "null"] }
                     replay: { type: [string, "null"] }
+    StoredVerdict:
+      type: object
+      description: The last verdict on a version. Only a release that passes or an override ends a refusal whose source is not a promotion.
+      required: [version, outcome, source, reason, accepted, jobs, by, time_ms]
+      properties:
+        version: { type: string }
+        outcome: { enum: [passed, refused, hotfix, overridden] }
+        source: { enum: [release, promotion, undo] }
+        reason: { type: [string, "null"] }
+        accepted: { type: array, items: { type: string } }
+        jobs: { type: integer }
+        by: { type: string }
+        time_ms: { type: integer }
+    Finding:
+      type: object
+      required: [kind, decision, task, name, message, state]
+      properties:
+        kind: { type: string }
+        decision: { enum: [pass, inconclusive, fail] }
+        task: { type: string }
+        name: { type: [string, "null"], description: What accepts it. Null if it cannot be accepted. }
+        message: { type: string }
+        state: { enum: [open, accepted, waived] }
     AppRelease:
       allOf:
         - { $ref: "#/components/schemas/AppReport" }
@@ -1347,4 +1445,19 @@ components:
         note: { type: [string, "null"] }
         failure: { type: [string, "null"] }
         changed_paths: { type: integer }
+        calls:
+          type: array
+          description: The first 10 calls that differ, each with all its arguments.
+          items:
+            type: object
+            required: [target, kind, arguments]
+            properties:
+              target: { type: string }
+              kind: { enum: [changed, missing, extra] }
+              arguments:
+                type: array
+                items:
+                  type: object
+                  required: [name, old, new]
+                  properties: { name: { type: string }, old: { type: [string, "null"] }, new: { type: [string, "null"] } }
         diverged_at: { type: [string, "null"], description: "In a pipeline, the topic of the first step whose output changed." }

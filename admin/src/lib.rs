@@ -1,11 +1,12 @@
 //! Administrative operations that run on the client, for the `arqon` CLI and other front ends.
 //!
 //! ```text
-//!   apply    makes a tenant match manifests, and exports it as manifests
-//!   circuit  reads circuit manifests, and plans and makes changes to circuits
-//!   settings what is configured on a topic, for manifests and backups
-//!   trace    the lineage of an event: its causes and the events derived from it
-//!   backup   copies a topic to a directory, and restores it
+//!   apply     makes a tenant match manifests, and exports it as manifests
+//!   circuit   reads circuit manifests, and plans and makes changes to circuits
+//!   settings  what is configured on a topic, for manifests and backups
+//!   trace     the lineage of an event: its causes and the events derived from it
+//!   pipelines lists the pipelines of several queues
+//!   backup    copies a topic to a directory, and restores it
 //! ```
 //!
 //! An operation takes an [`arqon_sdk::Client`], a [`Control`] or both, and returns a typed result or an [`Error`]. It
@@ -26,6 +27,7 @@ mod error;
 mod expression;
 mod failover;
 pub mod key_order;
+pub mod pipelines;
 mod progress;
 pub mod quantity;
 pub mod schemas;

@@ -4,11 +4,12 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use antidote::Mutex;
-use arqon_admin::{Control, Progress, trace::EventPosition};
+use arqon_admin::{Connector, Control, Progress, trace::EventPosition};
 use arqon_proto::{Need, wire};
 use arqon_sdk::Client;
 use axum::http::HeaderMap;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -159,6 +160,16 @@ macro_rules! control {
     };
 }
 pub(crate) use control;
+
+impl Connector for Call {
+    fn client(&self) -> BoxFuture<'_, Result<Client, arqon_admin::Error>> {
+        Box::pin(async { Ok(self.connection.client.clone()) })
+    }
+
+    fn control(&self) -> BoxFuture<'_, Result<Control, arqon_admin::Error>> {
+        Box::pin(async { Ok(self.control.clone()) })
+    }
+}
 
 impl Call {
     pub(crate) fn client(&self) -> &Client {

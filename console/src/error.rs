@@ -5,8 +5,11 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-/// The operations of `arqon_admin` name their options as CLI flags. These are the API's names for them.
-const OPTION_NAMES: [(&str, &str); 28] = [
+/// The nodes and the operations of `arqon_admin` name their options as CLI flags. These are the API's names for them.
+const OPTION_NAMES: &[(&str, &str)] = &[
+    ("--accept", "accept"),
+    ("--override", "override"),
+    ("--hotfix", "hotfix"),
     ("--without-replay", "without_replay"),
     ("--queue", "queue"),
     ("--remove", "remove"),
@@ -25,7 +28,10 @@ const OPTION_NAMES: [(&str, &str); 28] = [
     ("--retry", "retry"),
     ("--not-worse-by", "not_worse_by"),
     ("--score", "score"),
-    ("--expected", "`arqon replay diff --expected`"),
+    ("--expected", "arqon replay diff --expected"),
+    ("--baseline", "baseline"),
+    ("--allow-effects", "allow_effects"),
+    ("--source", "source"),
     ("--if", "condition"),
     ("--min-jobs", "min_jobs"),
     ("--retire", "retire"),
@@ -33,8 +39,7 @@ const OPTION_NAMES: [(&str, &str); 28] = [
     ("--group", "group"),
     ("--operator", "operator"),
     ("--limit", "limit"),
-    ("--since", "the window"),
-    (", or pass --topic", ""),
+    ("--since", "window"),
 ];
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -57,7 +62,9 @@ impl Error {
             "AUTHENTICATION_FAILED" => StatusCode::UNAUTHORIZED,
             "AUTHORIZATION_DENIED" => StatusCode::FORBIDDEN,
             "TARGET_NOT_FOUND" | "OFFSET_OUT_OF_RANGE" => StatusCode::NOT_FOUND,
-            "ALREADY_EXISTS" | "TOPIC_RECREATED" | "UPGRADE_UNFINISHED" | "FAILED" => StatusCode::CONFLICT,
+            "ALREADY_EXISTS" | "TOPIC_RECREATED" | "UPGRADE_UNFINISHED" | "VERSION_REFUSED" | "FAILED" => {
+                StatusCode::CONFLICT
+            }
             "POLICY_BLOCKED" => StatusCode::UNPROCESSABLE_ENTITY,
             "RATE_LIMIT_EXCEEDED" | "QUOTA_EXCEEDED" => StatusCode::TOO_MANY_REQUESTS,
             "INTERNAL_ERROR" | "DAMAGED" | "BAD_DATA" => StatusCode::BAD_GATEWAY,
@@ -86,9 +93,29 @@ impl Error {
     }
 }
 
-/// Replaces the CLI flags in a message of `arqon_admin`.
+/// Replaces each CLI flag in a message with the API's parameter, in backticks. Quoted values and whole commands stay as they
+/// are.
 pub(crate) fn without_flags(text: &str) -> String {
-    OPTION_NAMES.iter().fold(text.to_owned(), |text, (flag, name)| text.replace(flag, name))
+    let text = text.replace(", or pass --topic", "");
+    let mut rest = text.as_str();
+    let mut plain = String::new();
+    while let Some(start) = rest.find(['"', '`', '-']) {
+        let (before, from) = rest.split_at(start);
+        let length = match &from[..1] {
+            "-" => from.find(|it: char| it != '-' && !it.is_ascii_alphanumeric()).unwrap_or(from.len()),
+            quote => from[1..].find(quote).map_or(1, |end| end + 2),
+        };
+        let (word, after) = from.split_at(length);
+        plain.push_str(before);
+        let is_flag = !plain.ends_with(char::is_alphanumeric);
+        match OPTION_NAMES.iter().find(|(flag, _)| is_flag && *flag == word) {
+            Some((_, name)) => plain.extend(["`", name, "`"]),
+            None if word.starts_with("`--") => plain.push_str(&without_flags(word.trim_matches('`'))),
+            None => plain.push_str(word),
+        }
+        rest = after;
+    }
+    plain + rest
 }
 
 impl From<arqon_sdk::Error> for Error {
@@ -111,10 +138,10 @@ impl From<arqon_replay::PromoteError> for Error {
 
 impl From<arqon_admin::Error> for Error {
     fn from(error: arqon_admin::Error) -> Self {
-        let text = error.to_string();
+        let text = without_flags(&error.to_string());
         match error.kind() {
-            arqon_admin::ErrorKind::InvalidArgument => Self::with_code("VALIDATION_ERROR", without_flags(&text)),
-            arqon_admin::ErrorKind::Failed => Self::with_code("FAILED", without_flags(&text)),
+            arqon_admin::ErrorKind::InvalidArgument => Self::with_code("VALIDATION_ERROR", text),
+            arqon_admin::ErrorKind::Failed => Self::with_code("FAILED", text),
             arqon_admin::ErrorKind::Cluster => Self::parse(&text).unwrap_or(Self::with_code("UNREACHABLE", text)),
         }
     }

@@ -24,6 +24,8 @@ const PRODUCER_COUNT_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Comparisons of replays that run at once. Each needs memory and temporary files in proportion to its jobs.
 const COMPARISON_COUNT_MAX: usize = 2;
+/// Versions of apps whose replays the console runs at once.
+const RELEASE_COUNT_MAX: usize = 8;
 
 pub(crate) struct Nodes {
     options: Options,
@@ -32,6 +34,7 @@ pub(crate) struct Nodes {
     control: Mutex<(Option<Vec<u8>>, Arc<ControlNodes>)>,
     connections: Mutex<HashMap<String, (Arc<Connection>, Instant)>>,
     pub comparisons: Semaphore,
+    pub releases: Semaphore,
 }
 
 /// The SDK client of one token.
@@ -72,6 +75,7 @@ impl Nodes {
             control: Mutex::new((ca, control)),
             connections: Mutex::default(),
             comparisons: Semaphore::new(COMPARISON_COUNT_MAX),
+            releases: Semaphore::new(RELEASE_COUNT_MAX),
         })
     }
 

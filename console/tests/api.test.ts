@@ -68,7 +68,7 @@ async function untilVersion(
 }
 
 async function startBooks(version: string): Promise<void> {
-  cluster.books(version);
+  cluster.app("books", version);
   await untilVersion(`books@${version}`, ({ queues }) => queues.filter((queue) => queue.workers > 0).length === 3);
 }
 
@@ -321,6 +321,16 @@ test("a pipeline has the outcome of its last step, and is retried and cancelled 
   assert.deepEqual([last.state, last.result?.outcome, own.state], ["failed", "failed", "succeeded"]);
   assert.deepEqual(last.handover, own.result);
 
+  // The pipeline was submitted before the time at which its join ended.
+  const since = `ended_since=${last.pipeline?.last_step?.ended_ms ?? ""}`;
+  for (const query of ["app=books&state=failed", `state=failed&${since}`, "app=books"]) {
+    const { pipelines } = await call<Output<"/pipelines">>("GET", `/pipelines?${query}`);
+    assert.deepEqual([query, ...pipelines.map((job) => job.position)], [query, last.position]);
+  }
+  const listed = async (state: string): Promise<string[]> =>
+    (await cluster.arqon(["job", "list", "--app", "books", "--state", state])).match(/^\w+\.jobs\S+/gm) ?? [];
+  assert.deepEqual([await listed("failed"), await listed("succeeded")], [[last.position], []]);
+
   const reader = await cluster.token("first-step", ["read:book.*"]);
   assert.equal((await call<Job>("GET", path, undefined, reader)).state, "unknown");
   assert.equal((await call<Schemas["Timeline"]>("GET", `${path}/pipeline`, undefined, reader)).rows.length, 1);
@@ -529,6 +539,7 @@ test("every command refuses a read token, and every operation refuses a missing 
     resetGroup: { to: "earliest" },
     startReplay: { source: "rig.jobs", operator: "rig@2" },
     promoteReplay: { retire: ["1"] },
+    replayApp: { version: "1" },
     promoteApp: { version: "1" },
     undoApp: { version: "1" },
     changeBudget: { runs: 1 },

@@ -104,11 +104,13 @@ export class Cluster {
     ]);
   }
 
-  /** Starts a version of the app in books.py. The Python on the PATH must have the SDK. */
-  books(version: string): void {
-    const env = { PATH: process.env.PATH, ARQON_SERVER: this.up.server, ARQON_TOKEN: this.up.token, VERSION: version };
+  /** Starts a version of the app in tests/NAME.py. The Python on the PATH must have the SDK. */
+  app(name: string, version: string, settings: Record<string, string> = {}): void {
+    const { PATH, PYTHONPATH } = process.env;
+    const { server, token } = this.up;
+    const env = { PATH, PYTHONPATH, ARQON_SERVER: server, ARQON_TOKEN: token, VERSION: version, ...settings };
     // It ends with this process, which holds its input open.
-    const script = "import sys, books; books.app.start(replays='also'); sys.stdin.read()";
+    const script = `import sys, ${name}; ${name}.app.start(replays='also'); sys.stdin.read()`;
     this.processes.push(
       spawn("python3", ["-B", "-c", script], { env, cwd: "tests", stdio: ["pipe", "ignore", "inherit"] }),
     );

@@ -1,7 +1,7 @@
 /** Drives Chromium through the console's main tasks. The tests share a cluster, and later ones show the data of earlier ones. */
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
@@ -14,6 +14,7 @@ import { Contract } from "./contract";
 const MARKUP = `<img src=x onerror="document.title='pwned'"><script>document.title='pwned'</script>`;
 const VIEWS = [
   "",
+  "failures",
   "jobs",
   "jobs/train.jobs",
   "jobs/train.jobs?tab=dead-letters",
@@ -28,6 +29,7 @@ const VIEWS = [
   "circuits",
   "operators",
   "apps",
+  "apps/loans",
   "replays",
   "replays/candidate",
   "replays/tags",
@@ -215,8 +217,52 @@ task("a repaired job links to its retry, and no longer counts as a failure", asy
   assert.equal(await page.getByRole("button", { name: "Retry" }).count(), 0);
   await open("jobs/train.jobs");
   await see('{"loss": 0.25}');
+  await open("jobs/train.jobs?state=failed,dead");
+  await see("No job matches");
   await open("");
   await see(/^0$/, page.getByRole("link", { name: "Failures" }));
+});
+
+task("the overview lists a failed join as its pipeline, which a retry from any step finishes", async () => {
+  const broken = join(cluster.directory, "broken");
+  writeFileSync(broken, "");
+  for (const task of ["book", "count", "total"]) await cluster.arqon(["topic", "create", `${task}.jobs`]);
+  await cluster.arqon(["publish", "book.jobs"], JSON.stringify({ text: `a b\n${broken}` }));
+  cluster.app("books", "1");
+  await open("");
+  const failures = page.getByRole("region", { name: "Failures" });
+  await see("total.jobs/0/0", failures);
+  assert.deepEqual(await failures.locator("td:first-child").allTextContents(), ["book.jobs/0/0"]);
+  await failures.getByRole("link", { name: "book.jobs/0/0" }).click();
+  await page
+    .getByRole("row", { name: /count.jobs.*failed/ })
+    .getByRole("link")
+    .click();
+  await see("It is a step of the pipeline");
+  rmSync(broken);
+  await press("Retry failed steps");
+  await see(/^3$/, page.locator("section", { has: page.getByRole("heading", { name: "Result of the last step" }) }));
+  await open("failures?app=books");
+  await see("No failures in the last 15m");
+});
+
+task("a dropped dead letter cannot be retried, and Back closes a dialog", async () => {
+  await cluster.arqon(["topic", "create", "drop.jobs", "--attempts-max", "1"]);
+  cluster.worker("drop.jobs", "dropper@1", "false");
+  await cluster.arqon(["publish", "drop.jobs"], "{}");
+  await open("jobs/drop.jobs/0/0");
+  await page.getByRole("button", { name: "Retry" }).waitFor();
+  await page.goto(`${cluster.up.console_url}/#/jobs/drop.jobs?tab=dead-letters`);
+  await press("Drop");
+  await page.getByRole("dialog").waitFor();
+  await page.goBack();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  await page.goForward();
+  await press("Drop");
+  await confirm("Drop");
+  await page.goBack();
+  await see("Its dead letter was dropped");
+  assert.equal(await page.getByRole("button", { name: "Retry" }).count(), 0);
 });
 
 task("payloads are shown exactly, as media where they are media, and markup stays text", async () => {
@@ -375,7 +421,7 @@ task("a user replays jobs on a new version, reviews the worst change, promotes i
   await press("Promote");
   await page.getByRole("dialog").getByRole("button", { name: "Promote" }).click();
   await page.getByRole("dialog").locator("input[name=accept]:invalid").waitFor();
-  await page.getByLabel("I accept that").check();
+  await page.getByLabel("score:result.score").check();
   await confirm("Promote");
   assert.equal(await servedBy(), "2");
   await press("Undo promotion");
@@ -387,7 +433,7 @@ task("a user starts a canary, raises it, undoes it, and completes a second one",
   const start = async (isRetry: boolean): Promise<void> => {
     await press("Start a canary");
     await page.getByLabel("Time allowed without workers").fill("10m");
-    await page.getByLabel("I accept that").check();
+    await page.getByLabel("score:result.score").check();
     if (isRetry) await page.getByLabel("Try again").check();
     await confirm("Start canary");
   };
@@ -422,6 +468,82 @@ task("a pipeline replay shows its verdict in the list, and where a job diverged"
   await see("diverged at tag.jobs");
   await see("dog", page.locator("ins"));
   await see(/Run time: median/);
+});
+
+task("a version that a release has refused shows why, and goes live only by an override", async () => {
+  const card = (version: string): Locator =>
+    page.locator("section", { has: page.getByRole("heading", { name: `loans@${version}` }) });
+  const command = (version: string, name: string): Promise<void> =>
+    card(version).getByRole("button", { name, exact: true }).click();
+  const dialog = page.getByRole("dialog");
+  const start = async (version: string, LIMIT: string): Promise<void> => {
+    cluster.app("loans", version, { LIMIT });
+    await open("apps/loans");
+    await card(version).getByRole("link", { name: "decide.jobs" }).waitFor();
+    await card(version).getByRole("link", { name: "mail.jobs" }).waitFor();
+  };
+  await start("1", "1000");
+  await cluster.arqon(["app", "release", "loans@1"]);
+  const loans = lines(10, (index) => ({ email: MARKUP, amount: 100 * (index + 1) }));
+  await cluster.arqon(["publish", "decide.jobs", "--wait"], loans);
+  await start("2", "700");
+  await assert.rejects(cluster.arqon(["app", "release", "loans@2"]), /approved/);
+
+  await see(/Verdict: refused in a release.*3 of 10 jobs would have called `mail`/, card("2"));
+  await card("2").getByRole("region", { name: "Replays of loans@2" }).getByRole("link").click();
+  const call = page.getByRole("region", { name: "Call to mail" });
+  await see("pwned", call);
+  assert.deepEqual(await call.getByRole("row", { name: "approved" }).locator("td").allTextContents(), [
+    "true",
+    "false",
+  ]);
+  assert.equal(await page.locator("main :is(img, script)").count(), 0);
+
+  // Neither deleting that replay nor passing on one job ends the refusal.
+  await press("Delete");
+  await confirm("Delete");
+  await press("Start a replay");
+  await dialog.getByLabel("Queue").selectOption("decide.jobs");
+  await page.getByLabel("New version").fill("loans@2");
+  await page.getByText("More options").click();
+  await page.getByLabel("Job limit").fill("none");
+  await dialog.getByRole("button", { name: "Start replay" }).click();
+  await see("“Job limit”", dialog.getByRole("alert"));
+  await page.getByLabel("Job limit").fill("1");
+  await confirm("Start replay");
+  await see("Comparison: pass");
+  const refused = await fetch(`${cluster.up.console_url}/api/v1/apps/loans/promote`, {
+    method: "POST",
+    headers: { authorization: `Bearer ${cluster.up.token}` },
+    body: JSON.stringify({ version: "2" }),
+  });
+  assert.equal(refused.status, 409);
+  assert.match(await refused.text(), /VERSION_REFUSED.*`override` loans@2/);
+
+  await page.getByRole("link", { name: "Release with app loans" }).click();
+  await command("2", "Promote");
+  await dialog.locator("[name=override]:invalid").waitFor();
+  await page.getByLabel("Override the refusal of").fill("loans@3");
+  await dialog.getByRole("button", { name: "Promote" }).click();
+  await see("but the version is loans@2", dialog);
+  await page.getByLabel("Override the refusal of").fill("loans@2");
+  await confirm("Promote");
+  await see("Verdict: overridden", card("2"));
+  await command("2", "Undo");
+  await confirm("Undo");
+  await see("loans@1 is live", card("1"));
+
+  await start("3", "900");
+  await command("3", "Replay");
+  await confirm("Start replay");
+  await see("1 of 10 jobs would have called `mail`", card("3").getByRole("region", { name: "Findings of loans@3" }));
+  await command("3", "Promote");
+  await dialog.getByRole("button", { name: "Promote" }).click();
+  await see("verdict fail", dialog.getByRole("alert"));
+  await page.getByLabel("decide:call.mail.approved").check();
+  await confirm("Promote");
+  await see(/Verdict: passed.*Accepted: decide:call.mail.approved/, card("3"));
+  await see("loans@3 is live", card("3"));
 });
 
 task("a canary that loses its workers needs attention", async () => {

@@ -25,6 +25,7 @@ import { Apps } from "./pages/apps";
 import { Circuits } from "./pages/circuits";
 import { Cluster } from "./pages/cluster";
 import { EventPage } from "./pages/event";
+import { Failures } from "./pages/failures";
 import { Job } from "./pages/job";
 import { Lineage } from "./pages/lineage";
 import { Operators } from "./pages/operators";
@@ -53,6 +54,8 @@ const SECTIONS = [
   ["policies", "Policies", ShieldCheck],
   ["cluster", "Cluster", Server],
 ] as const;
+/** The pages that have no section of their own. */
+const SECTION_OF: Record<string, string | undefined> = { lineage: "topics", failures: "jobs" };
 
 export function applyTheme(): void {
   document.documentElement.style.colorScheme = localStorage.getItem("arqon-theme") ?? "";
@@ -71,6 +74,8 @@ function page([section = "", ...rest]: string[]): JSX.Element {
   switch (`${section}/${rest.length}`) {
     case "/0":
       return <Overview />;
+    case "failures/0":
+      return <Failures />;
     case "jobs/0":
       return <Queues />;
     case "jobs/1":
@@ -130,7 +135,7 @@ function Content({ segments }: { segments: string[] }): JSX.Element {
 export function Shell(): JSX.Element {
   const [{ segments }, session] = [useRoute(), useContext(SessionContext)];
   const [main, search, path] = [useRef<HTMLElement>(null), useRef<HTMLInputElement>(null), segments.join("/")];
-  const section = segments[0] === "lineage" ? "topics" : (segments[0] ?? "");
+  const section = SECTION_OF[segments[0] ?? ""] ?? segments[0] ?? "";
   useEffect(() => {
     main.current?.focus({ preventScroll: true });
     scrollTo(0, 0);

@@ -15,7 +15,7 @@ mod replays;
 mod sample;
 mod status;
 
-pub use promotion::{Change, forget, promote, undo};
+pub use promotion::{Change, forget, preview, promote, undo};
 pub use release::{Release, ReleaseSettings, Stop};
 pub use replays::{ReplayOptions, replay};
 pub use status::{document, list, status, summary, version_in};

@@ -19,8 +19,9 @@ use crate::Failure;
 /// Subcommands of `arqon job`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum JobCommand {
-    /// List the jobs of a queue, newest first
+    /// List the jobs of a queue or the pipelines of an app, newest first
     #[command(after_help = "Examples:\n  arqon job list demo.jobs --state open\n  \
+        arqon job list --app loans --state failed,dead\n  \
         arqon job list demo.jobs --state failed,dead --since 2h --where 'data.model == \"small\"'\n\n\
         It scans until it has --limit jobs or none is left. If there may be more, it ends with a cursor.")]
     List(list::ListArgs),

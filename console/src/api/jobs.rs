@@ -181,11 +181,28 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>, follo
         "joined": joined,
         "handover": null,
         "pipeline": null,
+        "step_of": null,
     });
+    if let Some(input) = &input {
+        document["step_of"] = pipelines::first_job(call, input).await.into();
+    }
     if found.is_some_and(|result| &*result.schema == HANDOVER_SCHEMA && result.outcome().is_success()) {
         add_pipeline(call, job, &mut document, deadline, follows).await;
     }
+    let last = document["pipeline"]["last_step"]["position"].as_str().and_then(|last| last.parse().ok());
+    let is_dead = document["state"] == "dead" && document["retried_as"].is_null();
+    document["dropped"] = (is_dead && is_dropped(call, &last.filter(|_| follows).unwrap_or(position)).await).into();
     Ok(document)
+}
+
+/// Whether a dead-lettered job that was not retried is known to have no open dead letter.
+async fn is_dropped(call: &Call, job: &EventPosition) -> bool {
+    let (Ok(letter), Ok(letters)) =
+        (find_dead_letter(call.client(), job).await, call.client().dead_letters(&job.topic).await)
+    else {
+        return false;
+    };
+    letter.is_some_and(|letter| !letters.is_open(letter.position.partition, letter.position.offset))
 }
 
 /// Adds the pipeline of a job that has handed over. If it `follows`, the job takes the last step's state and result.

@@ -1,15 +1,18 @@
 //! Pipelines: a job and the steps that it has handed over to. The broker follows their links, so no queue is scanned.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
+use arqon_admin::pipelines;
 use arqon_admin::trace::EventPosition;
-use arqon_proto::wire::{Pipeline, PipelineState, PipelineStep};
+use arqon_proto::wire::{ErrorCode, Pipeline, PipelineState, PipelineStep};
 use arqon_proto::{Need, Verb};
-use arqon_sdk::{CancelledPipeline, Event, JobHandle, JobPage, Skipped};
+use arqon_sdk::{CancelledPipeline, Event, JobHandle, JobPage, Outcome, Skipped};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::documents::{int64, optional};
-use super::{events, jobs};
+use super::{events, jobs, selection, topics};
 use crate::call::Call;
 use crate::error::Error;
 
@@ -21,6 +24,41 @@ const MEMBER_COUNT_MAX: usize = 20;
 const MEMBER_PAGE_COUNT_MAX: u32 = 8;
 /// After this many lookups, it expands no further join or member.
 const LOOKUP_COUNT_MAX: u32 = 50;
+/// A listing returns what it has found by then.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn list(call: Call) -> Result<Value, Error> {
+    let mut filter = selection::filter(&call)?;
+    let limit = selection::limit(&call)?;
+    if filter.ended_since.is_some() && filter.outcomes.is_empty() {
+        return Err(Error::invalid("ended_since", "requires an outcome as the state"));
+    }
+    // A pipeline that has failed in that time has a step that has, so the handovers of all others need not be followed.
+    filter.step_only = filter.ended_since.is_some() && !filter.outcomes.contains(&Outcome::Succeeded);
+    let queues = match call.get("app") {
+        Some(app) => {
+            pipelines::queues_of(&arqon_replay::app::status(&mut call.control.clone(), app, &call.progress()).await?)
+        }
+        None => topics::all(&call).await?.into_iter().filter(|it| it.class == "jobs").map(|it| it.topic).collect(),
+    };
+    let found = pipelines::list(call.client(), queues, &filter, limit, Some(Instant::now() + LIST_TIMEOUT)).await?;
+    let mut is_partial = found.is_partial;
+    for (topic, error) in found.errors {
+        if call.get("app").is_some() || error.code() != Some(ErrorCode::AuthorizationDenied) {
+            is_partial = true;
+            call.warnings.add(format_args!("cannot list {topic}: {}", Error::from(error)));
+        }
+    }
+    selection::warn_of(&call, found.filter_error.as_deref());
+    let rows = Vec::from_iter(found.jobs.iter().map(|(topic, job)| selection::summary(topic, job)));
+    Ok(json!({ "pipelines": rows, "partial": is_partial }))
+}
+
+/// The first job of the pipeline in which `job` is a later step or a member of a join.
+pub(super) async fn first_job(call: &Call, job: &Event) -> Option<Value> {
+    let (topic, first) = call.warnings.ok("its first job", pipelines::first_job(call.client(), job).await)??;
+    Some(selection::summary(&topic, &first))
+}
 
 fn position(step: &PipelineStep) -> String {
     format!("{}/{}/{}", step.topic, step.partition, step.offset)
@@ -172,8 +210,7 @@ pub(super) fn skipped_text(skipped: &Skipped, verb: &str) -> Option<String> {
 /// Names the app versions that will run the retries.
 pub(super) async fn warn_of_pins(call: &Call, failed: &arqon_sdk::FailedJobs) -> Result<(), Error> {
     for pin in failed.pins().await?.keys() {
-        call.warnings
-            .add(format!("retries stay on {pin} until it is retired; `arqon job retry --live` uses the live version"));
+        call.warnings.add(format!("retries run on {pin} until it is retired, and then on the live version"));
     }
     Ok(())
 }
@@ -206,7 +243,7 @@ pub(super) async fn cancel_steps(call: &Call, job: &JobHandle) -> Result<Cancell
         call.warnings.add("jobs that other callers share were not cancelled");
     }
     match skipped_text(&cancelled.skipped, "cancelled") {
-        Some(text) => Err(super::selection::partial(Error::with_code("FAILED", text), cancelled.count)),
+        Some(text) => Err(selection::partial(Error::with_code("FAILED", text), cancelled.count)),
         None => Ok(cancelled),
     }
 }

@@ -37,11 +37,6 @@ async fn named(call: &Call) -> Result<Replay, Error> {
     Ok(Replay::describe(&mut call.control.clone(), call.required("name")?).await?)
 }
 
-async fn promotions(call: &Call, topic: &str) -> Result<Value, Error> {
-    let request = wire::ListPromotionsRequest { topic: topic.to_owned() };
-    Ok(all_to_json(&control!(call, list_promotions, request).await?.promotions))
-}
-
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
     let mut control = call.control.clone();
     let mut replays = Vec::new();
@@ -79,19 +74,43 @@ pub(super) async fn describe(call: Call) -> Result<Value, Error> {
     let canary = arqon_replay::canary_of(&mut call.control.clone(), &replay.spec.name).await?;
     // A pipeline replay may be the evidence for a later queue.
     let topic = if replay.spec.is_pipeline() { "" } else { replay.spec.source.as_str() };
+    let listed = control!(call, list_promotions, wire::ListPromotionsRequest { topic: topic.to_owned() }).await?;
+    let app = app_of(&replay, canary.as_ref());
+    let verdicts = match &app {
+        Some(app) => {
+            let apps = arqon_replay::app::list(&mut call.control.clone(), false, &call.progress()).await?;
+            apps.into_iter().filter(|it| it.name == *app).flat_map(|it| it.verdicts).collect()
+        }
+        None => Vec::from_iter(listed.verdicts.into_iter().filter(|it| it.name() == replay.operator())),
+    };
+    let verdict = verdicts.iter().find(|it| it.version == replay.spec.version);
     Ok(json!({
         "replay": document(&replay, &operators),
-        "app": app_of(&replay, canary.as_ref()),
-        "promotions": promotions(&call, topic).await?,
+        "app": app,
+        "verdict": verdict.map(arqon_replay::verdict::document),
+        "promotions": all_to_json(&listed.promotions),
         "canary": canary.as_ref().map(arqon_replay::canary_document),
     }))
+}
+
+/// For the version of an app: the operator type that serves `source`. Any other name is that of an operator.
+async fn operator_type_on(call: &Call, source: &str, name: String, version: &str) -> Result<String, Error> {
+    let apps = arqon_replay::app::list(&mut call.control.clone(), false, &call.progress()).await?;
+    let Some(app) = apps.into_iter().find(|app| app.name == name) else { return Ok(name) };
+    let own = app.versions.into_iter().filter(|it| it.record.as_ref().is_some_and(|it| it.version == version));
+    let queue = own.flat_map(|it| it.queues).find(|queue| queue.topic == source);
+    let problem = || Error::invalid("operator", format_args!("{name}@{version} has no worker on {source}; start one"));
+    Ok(queue.ok_or_else(problem)?.operator_type)
 }
 
 pub(super) async fn start(call: Call) -> Result<Reply, Error> {
     let source = call.required("source")?;
     let operator = call.required("operator")?;
     let operators = arqon_replay::list_operators(&mut call.control.clone()).await?;
-    let (operator_type, version) = arqon_replay::resolve_operator(operator, &operators)?;
+    let (mut operator_type, version) = arqon_replay::resolve_operator(operator, &operators)?;
+    if !arqon_replay::live_versions(&operators, &operator_type).contains(&version) {
+        operator_type = operator_type_on(&call, source, operator_type, &version).await?;
+    }
     let sample = call.parse("sample_percent", |text| match text.trim().trim_end_matches('%').parse::<f64>() {
         Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok(((percent * 1e4).round() as u32).max(1)),
         _ => Err("expected a number above 0 and up to 100"),
@@ -222,7 +241,6 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
         "old_versions": diff.old_versions(),
         "groups": diff.groups,
         "blocked": judgement.open().next().map(|_| without_flags(&judgement.to_string())),
-        "accepted_by": null,
         "findings": judgement.findings,
     }))
 }

@@ -30,7 +30,7 @@ const PREVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 const PREVIEW_GAP_MAX: u64 = 16;
 const PREVIEW_FETCH_SIZE: u32 = 16 << 10;
 
-fn filter(call: &Call) -> Result<JobFilter, Error> {
+pub(super) fn filter(call: &Call) -> Result<JobFilter, Error> {
     let text = |name| call.get(name).map(str::to_owned);
     let filter = JobFilter {
         job_id: text("id"),
@@ -38,11 +38,16 @@ fn filter(call: &Call) -> Result<JobFilter, Error> {
         worker: text("worker"),
         since: call.parse("since", parse_past_time)?,
         until: call.parse("until", parse_past_time)?,
+        ended_since: call.parse("ended_since", parse_past_time)?,
         expression: text("where"),
         step_only: !pipelines::is_followed(call)?,
         ..Default::default()
     };
     Ok(call.all("state").flat_map(|names| names.split(',')).try_fold(filter, JobFilter::state)?)
+}
+
+pub(super) fn limit(call: &Call) -> Result<u32, Error> {
+    Ok(call.number("limit", 1..=JOB_LIST_COUNT_MAX.into())?.unwrap_or(LIMIT_DEFAULT) as u32)
 }
 
 /// The filter of a command, and its `until` in Unix milliseconds.
@@ -53,7 +58,7 @@ fn bounded_filter(call: &Call) -> Result<(JobFilter, Value), Error> {
     Ok((JobFilter { until: Some(until), ..filter }, int64(until_ms)))
 }
 
-fn warn_of(call: &Call, filter_error: Option<&str>) {
+pub(super) fn warn_of(call: &Call, filter_error: Option<&str>) {
     if let Some(error) = filter_error {
         call.warnings.add(format_args!("jobs on which the expression failed are left out, such as {error}"));
     }
@@ -70,9 +75,7 @@ async fn read_page(call: &Call, filter: &JobFilter, limit: u32, cursor: Option<&
 
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
     let topic = call.required("topic")?;
-    let limit = call.number("limit", 1..=JOB_LIST_COUNT_MAX.into())?;
-    let limit = limit.unwrap_or(LIMIT_DEFAULT) as u32;
-    let page = read_page(&call, &filter(&call)?, limit, call.get("cursor")).await?;
+    let page = read_page(&call, &filter(&call)?, limit(&call)?, call.get("cursor")).await?;
     warn_of(&call, page.filter_error.as_deref());
     let mut rows = Vec::from_iter(page.jobs.iter().map(|job| summary(topic, job)));
     if let Some(size) = call.number("payload_size", 0..=documents::PREVIEW_SIZE_MAX)? {
@@ -117,7 +120,7 @@ async fn read_previews(
     Ok(())
 }
 
-fn summary(topic: &str, job: &JobSummary) -> Value {
+pub(super) fn summary(topic: &str, job: &JobSummary) -> Value {
     let result = job.result.as_ref();
     let position = |offset: u64| format!("{topic}/{}/{offset}", job.partition);
     let mut document = json!({

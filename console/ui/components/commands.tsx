@@ -3,7 +3,7 @@ import { X, type LucideIcon } from "lucide-preact";
 import type { ComponentChildren, JSX, TargetedSubmitEvent } from "preact";
 import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { asApiError, signals } from "../api";
-import { valuesOf, type Values } from "./form";
+import { valuesOf, withLabels, type Values } from "./form";
 import { Notice, type Severity } from "./states";
 
 interface Toast {
@@ -68,7 +68,7 @@ interface Question {
   run: (values: Values, form: HTMLFormElement) => unknown;
 }
 
-/** Opens a dialog. It belongs to the shell, so it outlives a button that polling removes. */
+/** Opens a dialog. It belongs to the shell, so it outlives a button that polling removes, but not its page. */
 export function ask(question: Question): void {
   signals.dispatchEvent(new CustomEvent<Question>("ask", { detail: question }));
 }
@@ -77,8 +77,13 @@ export function Dialogs(): JSX.Element | null {
   const [question, setQuestion] = useState<Question>();
   useEffect(() => {
     const open = (event: Event): void => setQuestion((event as CustomEvent<Question>).detail);
+    const close = (): void => setQuestion(undefined);
     signals.addEventListener("ask", open);
-    return () => signals.removeEventListener("ask", open);
+    addEventListener("hashchange", close);
+    return () => {
+      signals.removeEventListener("ask", open);
+      removeEventListener("hashchange", close);
+    };
   }, []);
   return question ? <Dialog {...question} onClose={() => setQuestion(undefined)} /> : null;
 }
@@ -97,12 +102,13 @@ function Dialog({
   const submit = async (event: TargetedSubmitEvent<HTMLFormElement>): Promise<void> => {
     event.preventDefault();
     if (isBusy) return;
+    const form = event.currentTarget;
     setState([true]);
     try {
-      await run(valuesOf(event.currentTarget), event.currentTarget);
+      await run(valuesOf(form), form);
       dialog.current?.close();
     } catch (thrown) {
-      const { message } = asApiError(thrown);
+      const message = withLabels(asApiError(thrown).message, form);
       if (dialog.current?.open) setState([false, message]);
       else toast("bad", message);
     }

@@ -12,6 +12,20 @@ export function valuesOf(form: HTMLFormElement): Values {
   );
 }
 
+/** The names in a text field. */
+export function listOf(text = ""): string[] | undefined {
+  return text.match(/[^\s,]+/g) ?? undefined;
+}
+
+/** Replaces the parameters that an error of the API names with the labels of their fields. */
+export function withLabels(message: string, form: HTMLFormElement): string {
+  return message.replace(/^\w+(?=: )|`\w+`/g, (name) => {
+    const field = form.querySelector<HTMLInputElement>(`[name="${name.replaceAll("`", "")}"]`);
+    const label = field?.labels?.[0]?.textContent;
+    return label ? `“${label}”` : name;
+  });
+}
+
 interface FieldProps {
   name: string;
   label: string;
@@ -77,18 +91,20 @@ export function Field({
 
 export function Checkbox({
   name,
+  value,
   checked,
   required,
   children,
 }: {
   name: string;
+  value?: string;
   required?: boolean;
   checked?: boolean;
   children: ComponentChildren;
 }): JSX.Element {
   return (
     <label class="checkbox">
-      <input type="checkbox" name={name} defaultChecked={checked} required={required} />
+      <input type="checkbox" name={name} value={value ?? "on"} defaultChecked={checked} required={required} />
       <span>{children}</span>
     </label>
   );

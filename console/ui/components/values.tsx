@@ -17,6 +17,7 @@ const STATES_BY_TONE = {
     "equal",
     "enforced",
     "pass",
+    "passed",
     "completed",
   ],
   info: ["running", "canary", "staging", "firing", "newly fixed", "allow with redaction"],
@@ -32,6 +33,8 @@ const STATES_BY_TONE = {
     "missing",
     "inconclusive",
     "unjudgeable",
+    "hotfix",
+    "overridden",
   ],
   bad: [
     "failed",
@@ -45,6 +48,7 @@ const STATES_BY_TONE = {
     "unconfirmed",
     "fail",
     "rolled back",
+    "refused",
   ],
 };
 

@@ -1,9 +1,9 @@
 /** Apps: operators that are released together, under one version. */
-import { Bird, Package, Percent, Rocket, Undo2 } from "lucide-preact";
+import { Bird, Package, Percent, Play, Rocket, Undo2 } from "lucide-preact";
 import type { JSX } from "preact";
-import { post, type Output, type Schemas } from "../api";
+import { get, post, type Output, type Schemas } from "../api";
 import { ask, Command, done, toast } from "../components/commands";
-import { Checkbox, Field, type Values } from "../components/form";
+import { Checkbox, Field, listOf, type Values } from "../components/form";
 import { Card, Page } from "../components/layout";
 import { Empty, Loaded, Notice } from "../components/states";
 import { Table } from "../components/table";
@@ -11,6 +11,9 @@ import { Ago, Badge, Count, topicLink } from "../components/values";
 import { useGet } from "../polling";
 import { link } from "../router";
 import { useCan } from "../session";
+import { AppReplays, askToReplay, replaysOf } from "./app-replays";
+import { LatestFailures, useFailures } from "./failures";
+import { acceptedIn, AcceptFields, needsOverride, OverrideField, StoredVerdict } from "./findings";
 import { Canary, CanaryFields, ShareField } from "./replay-canary";
 
 type App = Schemas["AppReport"];
@@ -18,7 +21,10 @@ type Version = App["versions"][number];
 interface Props {
   app: App;
   of: Version;
+  replays: Schemas["ReplayStatus"][];
 }
+
+const FAILURE_WINDOW = "24h";
 
 /** The live version first, then the canary, and the others from the newest on. */
 function inOrder(versions: Version[]): Version[] {
@@ -32,10 +38,11 @@ function report(change: Output<"/apps/{name}/undo", "post">): void {
 }
 
 /** What a version that is not yet a canary must show. */
-function EvidenceFields({ app }: { app: App }): JSX.Element {
+function EvidenceFields({ app, findings }: { app: App; findings: Schemas["Finding"][] }): JSX.Element {
   return (
     <>
-      <p>All its queues change together. The newest replay of each is compared again and recorded.</p>
+      <p>All its queues change together. Its newest replays are compared again, and the verdict is stored.</p>
+      <AcceptFields findings={findings} />
       {!app.live && <Field name="queue" label="All its queues, except Python tasks" />}
       <details>
         <summary>Evidence and removed queues</summary>
@@ -44,7 +51,8 @@ function EvidenceFields({ app }: { app: App }): JSX.Element {
           <Field
             name="condition"
             label="Promote only if"
-            hint="For every queue. By default, its verdict must be pass."
+            placeholder="data.changed_rate < 0.01"
+            hint="A further requirement for every replay."
           />
           <Field name="without_replay" label="Queues to release without a replay" />
           <Field name="remove" label="Queues to leave without a worker" />
@@ -55,26 +63,29 @@ function EvidenceFields({ app }: { app: App }): JSX.Element {
   );
 }
 
-function askToRelease({ app, of: { version, phase, rolled_back } }: Props, verb: string, isCanary: boolean): void {
+async function askToRelease({ app, of }: Props, verb: string, isCanary: boolean): Promise<void> {
+  const { version, phase, rolled_back, verdict } = of;
   const isRunning = phase === "canary";
+  const judged = isRunning ? undefined : await get("/apps/{name}/findings", { name: app.name, version });
   const share = app.canaries.find((canary) => canary.phase === "running")?.share ?? 0;
-  const list = (text = ""): string[] | undefined => text.match(/[^\s,]+/g) ?? undefined;
-  const run = async ({ queue, without_replay, remove, retry, ...rest }: Values): Promise<void> =>
+  const run = async ({ queue, without_replay, remove, retry, ...rest }: Values, form: HTMLFormElement): Promise<void> =>
     report(
       await post("/apps/{name}/promote", {
         canary_percent: isRunning ? "100" : undefined,
         ...rest,
         name: app.name,
         version,
-        queue: list(queue),
-        without_replay: list(without_replay),
-        remove: list(remove),
+        queue: listOf(queue),
+        without_replay: listOf(without_replay),
+        remove: listOf(remove),
+        accept: acceptedIn(form),
         retry: retry ? true : undefined,
       }),
     );
   const body = (
     <>
-      {!isRunning && <EvidenceFields app={app} />}
+      <OverrideField name={`${app.name}@${version}`} verdict={verdict} />
+      {judged && <EvidenceFields app={app} findings={judged.findings} />}
       {isCanary && (isRunning ? <ShareField share={share} /> : <CanaryFields />)}
       {!isCanary && isRunning && <Field name="canary_min_jobs" label="Jobs that the canary must have run" />}
       {!isCanary && <Field name="drain" label="Time for the old version to finish its pipelines" placeholder="24h" />}
@@ -88,11 +99,19 @@ function askToRelease({ app, of: { version, phase, rolled_back } }: Props, verb:
   ask({ title: `${verb}: ${app.name}@${version}`, confirm: verb, body, run });
 }
 
-function Commands({ app, of }: Props): JSX.Element {
-  const { version, phase, replaces, queues } = of;
+/** Whether the version could be replayed and promoted now. */
+function isCandidate({ app, of }: Props): boolean {
+  return !app.canary && of.phase !== "live" && of.queues.some((queue) => queue.workers > 0);
+}
+
+function Commands(props: Props): JSX.Element {
+  const { app, of, replays } = props;
+  const { version, phase, replaces, verdict } = of;
+  const mayOverride = useCan()("admin", "operators");
+  const mayPromote = mayOverride || !needsOverride(verdict);
   const isCanary = phase === "canary";
   const release = (icon: typeof Bird, verb: string, isShare: boolean): JSX.Element => (
-    <Command icon={icon} run={() => askToRelease({ app, of }, verb, isShare)}>
+    <Command icon={icon} run={() => askToRelease(props, verb, isShare)}>
       {verb}
     </Command>
   );
@@ -102,8 +121,9 @@ function Commands({ app, of }: Props): JSX.Element {
       confirm: "Undo",
       body: (
         <p>
-          The jobs of all its queues, including its open pipelines, will go to{" "}
-          {replaces ? `version ${replaces}` : "the version before it"}, whose workers must be running.
+          {replaces
+            ? `The jobs of all its queues, including its open pipelines, will go to version ${replaces}, whose workers must be running.`
+            : `No version of ${app.name} will get live jobs until you promote one.`}
         </p>
       ),
       run: async () => report(await post("/apps/{name}/undo", { name: app.name, version })),
@@ -115,18 +135,19 @@ function Commands({ app, of }: Props): JSX.Element {
           Undo
         </Command>
       )}
-      {isCanary && [release(Percent, "Change share", true), release(Rocket, "Complete", false)]}
-      {!app.canary &&
-        phase !== "live" &&
-        queues.some((queue) => queue.workers > 0) && [
-          release(Bird, "Start a canary", true),
-          release(Rocket, "Promote", false),
-        ]}
+      {isCanary && mayPromote && [release(Percent, "Change share", true), release(Rocket, "Complete", false)]}
+      {isCandidate(props) && (
+        <Command icon={Play} run={() => askToReplay(app.name, of, replays)}>
+          Replay
+        </Command>
+      )}
+      {isCandidate(props) && mayPromote && [release(Bird, "Start a canary", true), release(Rocket, "Promote", false)]}
     </>
   );
 }
 
-function VersionCard({ app, of }: Props): JSX.Element {
+function VersionCard(props: Props): JSX.Element {
+  const { app, of, replays } = props;
   const can = useCan();
   const name = `${app.name}@${of.version}`;
   const isOld = of.phase === "draining" || of.phase === "retired";
@@ -137,20 +158,29 @@ function VersionCard({ app, of }: Props): JSX.Element {
       <Card
         title={
           <>
-            {name} <Badge state={of.rolled_back ? "rolled back" : of.phase} />
+            <a href={link(`apps/${app.name}`)}>{name}</a> <Badge state={of.rolled_back ? "rolled back" : of.phase} />
           </>
         }
-        aside={of.queues.every(({ topic }) => can("admin", topic)) && <Commands app={app} of={of} />}
+        aside={of.queues.every(({ topic }) => can("admin", topic)) && <Commands {...props} />}
         flush
       >
+        {of.verdict && (
+          <div class="card-body">
+            <StoredVerdict verdict={of.verdict} />
+          </div>
+        )}
+        {isCandidate(props) && of.phase === "not promoted" && (
+          <AppReplays name={app.name} version={of.version} replays={replays} />
+        )}
         <Table
+          limit={10}
           label={`Queues of ${name}`}
           rows={isGone ? [] : of.queues}
           rowKey={({ topic }) => topic}
           columns={[
             { title: "Queue", kind: "fill", cell: ({ topic }) => <a href={topicLink(topic)}>{topic}</a> },
-            {
-              title: "Replay",
+            of.queues.some(({ replay }) => replay) && {
+              title: "Promoted on the replay",
               cell: ({ replay }) => replay && <a href={link(`replays/${replay.replace(/@[^@]*$/, "")}`)}>{replay}</a>,
             },
             of.phase === "draining" && {
@@ -173,8 +203,37 @@ function VersionCard({ app, of }: Props): JSX.Element {
   );
 }
 
+/** The cluster lists a version that was never promoted only while it has workers, but keeps its verdict. */
+function OtherVerdicts({ app }: { app: App }): JSX.Element | null {
+  const others = app.verdicts.filter(({ version }) => app.versions.every((it) => it.version !== version));
+  if (others.length === 0) return null;
+  return (
+    <Card title={`Other versions of ${app.name}`} flush>
+      <Table
+        label={`Other versions of ${app.name}`}
+        rows={others.toReversed()}
+        limit={10}
+        rowKey={({ version }) => version}
+        columns={[
+          { title: "Version", cell: ({ version }) => `${app.name}@${version}` },
+          { title: "Verdict", cell: ({ outcome }) => <Badge state={outcome} /> },
+          { title: "Reason", kind: "fill", cell: ({ reason }) => <span class="wrap">{reason}</span> },
+          { title: "By", cell: ({ by }) => by },
+          { title: "When", cell: ({ time_ms }) => <Ago ms={time_ms} /> },
+        ]}
+      />
+    </Card>
+  );
+}
+
+function AppFailures({ app }: { app: string }): JSX.Element {
+  const failures = useFailures({ app, ended_since: FAILURE_WINDOW });
+  return <LatestFailures from={failures} href={link("failures", { app, window: FAILURE_WINDOW })} />;
+}
+
 export function Apps({ name }: { name?: string }): JSX.Element {
   const loading = useGet("/apps", {});
+  const replays = useGet("/replays", {}, 2_000).data?.replays ?? [];
   const apps = loading.data?.apps.filter((app) => !name || app.name === name) ?? [];
   return (
     <Page
@@ -197,8 +256,10 @@ export function Apps({ name }: { name?: string }): JSX.Element {
                   <Notice severity="bad">{`No worker of ${app.name} takes the jobs of ${app.unserved.join(", ")}.`}</Notice>
                 )}
                 {inOrder(app.versions).map((version) => (
-                  <VersionCard key={version.version} app={app} of={version} />
+                  <VersionCard key={version.version} app={app} of={version} replays={replaysOf(version, replays)} />
                 ))}
+                <OtherVerdicts app={app} />
+                {name && <AppFailures app={name} />}
               </>
             ))
           )

@@ -41,6 +41,13 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
       )}
       {!ended && !pipeline && reasons.length > 0 && <JobError error={reasons.join("\n\n")} severity="warn" />}
       {!ended && status?.wait && <Notice severity="info">{`Waiting: ${status.wait.message}`}</Notice>}
+      {job.step_of && (
+        <Notice severity="info">
+          It is a step of the pipeline <PositionLink position={job.step_of.position} />{" "}
+          <Badge state={job.step_of.state} />
+        </Notice>
+      )}
+      {job.dropped && <Notice severity="info">Its dead letter was dropped, so it cannot be retried.</Notice>}
       {retried_as && (
         <Notice severity="info">
           It was retried as <PositionLink position={retried_as} />.
@@ -92,17 +99,21 @@ function pollMs({ ended, pipeline, warnings }: Output<typeof PATH>): number {
 
 function Commands({
   at,
-  job: { position, state, ended, retried_as, pipeline },
+  job: { position, state, ended, retried_as, pipeline, step_of, dropped },
 }: {
   at: Position;
   job: Schemas["Job"];
 }): JSX.Element {
   const can = useCan();
   const noun = pipeline ? "pipeline" : "job";
+  // A failed join runs again only with its whole pipeline, so retrying one member would not finish that.
+  const isResumed = step_of?.pipeline?.state === "failed" && can("publish", parsePosition(step_of.position).topic);
+  const first = isResumed ? step_of.position : pipeline && position;
   const resubmit = async (refire: boolean): Promise<void> => {
-    if (pipeline) {
-      const steps = await post(`${PATH}/pipeline/retry`, { ...at, refire });
+    if (first) {
+      const steps = await post(`${PATH}/pipeline/retry`, { ...parsePosition(first), refire });
       done(`Retried ${counted(steps.changed, "step")}.`, steps);
+      go(link(`jobs/${first}`));
       return;
     }
     const response = await post(`${PATH}/retry`, { ...at, refire });
@@ -136,9 +147,9 @@ function Commands({
           Cancel {noun}
         </Command>
       )}
-      {(canRetry || pipeline?.state === "failed") && (
+      {(canRetry || pipeline?.state === "failed") && !dropped && (
         <Command icon={RotateCcw} tone="primary" run={retry}>
-          {pipeline ? "Retry failed steps" : "Retry"}
+          {first ? "Retry failed steps" : "Retry"}
         </Command>
       )}
     </>

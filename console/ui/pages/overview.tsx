@@ -1,13 +1,10 @@
 import { Activity, ChevronRight, CircleCheck } from "lucide-preact";
 import type { JSX } from "preact";
-import { get, type Schemas } from "../api";
 import { ActivityChart, WindowPicker } from "../components/chart";
 import { Card, Page, Stat } from "../components/layout";
 import { Empty, Loaded, SeverityIcon } from "../components/states";
-import { Table } from "../components/table";
-import { Ago, Badge, PositionLink } from "../components/values";
-import { causeOf, count, counted, rate, sum } from "../format";
-import { useGet, useLoad } from "../polling";
+import { count, counted, rate, sum } from "../format";
+import { useGet } from "../polling";
 import { current, link } from "../router";
 import {
   canaryFindings,
@@ -17,6 +14,7 @@ import {
   topicFindings,
   type Finding,
 } from "./attention";
+import { LatestFailures, useFailures } from "./failures";
 import { isActive, QueueTable } from "./queues";
 
 const WINDOW_SECONDS: Record<string, number | undefined> = {
@@ -27,29 +25,6 @@ const WINDOW_SECONDS: Record<string, number | undefined> = {
   "7d": 604_800,
 };
 const CHART_TOPIC_COUNT = 6;
-const FAILURE_QUEUE_COUNT = 20;
-const FAILURE_ROW_COUNT = 5;
-const FAILURES_PER_QUEUE = 100;
-
-interface Failures {
-  jobs: Schemas["JobRow"][];
-  /** Whether there may be more. */
-  isPartial: boolean;
-  warnings: string[];
-}
-
-async function loadFailures(queues: string[], since: string, signal: AbortSignal): Promise<Failures> {
-  const list = (topic: string) =>
-    get("/queues/{topic}/jobs", { topic, since, state: ["failed", "dead"], limit: FAILURES_PER_QUEUE }, signal);
-  const settled = await Promise.allSettled(queues.slice(0, FAILURE_QUEUE_COUNT).map(list));
-  const pages = settled.flatMap((page) => (page.status === "fulfilled" ? [page.value] : []));
-  // A retry that has failed too is listed itself.
-  const jobs = pages
-    .flatMap((page) => page.jobs)
-    .filter((job) => !job.retried_as)
-    .sort((one, other) => Number(other.ended_ms) - Number(one.ended_ms));
-  return { jobs, isPartial: pages.length < queues.length || pages.some((page) => page.cursor), warnings: [] };
-}
 
 function Attention({ findings }: { findings: Finding[] }): JSX.Element {
   if (findings.length === 0)
@@ -98,12 +73,7 @@ export function Overview(): JSX.Element {
       : null,
     5_000,
   );
-  const busyQueues = busy?.filter((row) => row.queue).map((row) => row.topic) ?? [];
-  const failures = useLoad(
-    busy ? `${window} ${busyQueues.toSorted().join()}` : null,
-    (signal) => loadFailures(busyQueues, window, signal),
-    10_000,
-  );
+  const failures = useFailures({ ended_since: window });
 
   const [nodes, queues] = [cluster.data?.nodes ?? [], topics?.filter((row) => row.queue) ?? []];
   const problems = cluster.data ? clusterFindings(cluster.data).filter(({ severity }) => severity !== "info") : [];
@@ -148,13 +118,9 @@ export function Overview(): JSX.Element {
         />
         <Stat
           label="Failures"
-          href={
-            failed?.jobs[0]
-              ? link(`jobs/${failed.jobs[0].position.split("/")[0] ?? ""}`, { state: "failed,dead" })
-              : link("jobs")
-          }
-          value={failed && `${count(failed.jobs.length)}${failed.isPartial ? "+" : ""}`}
-          tone={Boolean(failed?.jobs.length) && "bad"}
+          href={link("failures", { window })}
+          value={failed && `${count(failed.pipelines.length)}${failed.partial ? "+" : ""}`}
+          tone={Boolean(failed?.pipelines.length) && "bad"}
           note={
             topics &&
             `in ${window}, ${counted(
@@ -189,21 +155,7 @@ export function Overview(): JSX.Element {
           <Loaded from={statistics}>{() => findings.length === 0 && <Attention findings={[]} />}</Loaded>
         </Card>
       </div>
-      {failed && failed.jobs.length > 0 && (
-        <Card title="Latest failures" flush>
-          <Table
-            label="Latest failed jobs"
-            rows={failed.jobs.slice(0, FAILURE_ROW_COUNT)}
-            rowKey={(job) => job.position}
-            columns={[
-              { title: "Job", cell: (job) => <PositionLink position={job.position} /> },
-              { title: "State", cell: (job) => <Badge state={job.state} /> },
-              { title: "Error", kind: "fill", cell: (job) => causeOf(job.error ?? "") },
-              { title: "Ended", cell: (job) => <Ago ms={job.ended_ms ?? job.time_ms} /> },
-            ]}
-          />
-        </Card>
-      )}
+      <LatestFailures from={failures} href={link("failures", { window })} />
       {queues.some(isActive) && (
         <Card title="Active queues" aside={<a href={link("jobs")}>All queues</a>} flush>
           <QueueTable rows={queues.filter(isActive)} window={window} limit={8} />

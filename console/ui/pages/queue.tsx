@@ -94,7 +94,7 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
   });
 }
 
-function LastStep({
+export function LastStep({
   pipeline: { last_step: step, step_count, reason },
 }: {
   pipeline: Schemas["PipelineSummary"];
@@ -137,12 +137,15 @@ export function JobTable({
         },
         {
           title: "State",
-          cell: (job) => (
-            <>
-              <Badge state={job.pipeline ? finalState(job.pipeline) : job.state} />{" "}
-              {job.retried_as && <PositionLink position={job.retried_as}>retried</PositionLink>}
-            </>
-          ),
+          cell: (job) =>
+            job.retried_as ? (
+              <>
+                <Badge state="retried" /> as{" "}
+                <PositionLink position={job.retried_as}>{inTopic(job.retried_as)}</PositionLink>
+              </>
+            ) : (
+              <Badge state={job.pipeline ? finalState(job.pipeline) : job.state} />
+            ),
         },
         has((job) => job.id) && {
           title: "Id",
@@ -199,7 +202,8 @@ function Jobs({ topic }: { topic: string }): JSX.Element {
         { topic, ...filter, pipeline, cursor, payload_size: PREVIEW_SIZE },
         signal,
       );
-      return { ...page, rows: page.jobs };
+      // A retry that has failed too is listed itself.
+      return { ...page, rows: page.jobs.filter((job) => !job.retried_as || !/failed|dead/.test(state)) };
     },
     2_000,
   );

@@ -8,13 +8,14 @@ import { Table } from "../components/table";
 import { Badge, inTopic, Meter, PositionLink } from "../components/values";
 import { causeOf, count, counted, decimal } from "../format";
 import { preview } from "../payload/bytes";
-import { SideBySide } from "../payload/side-by-side";
+import { Cell, SideBySide } from "../payload/side-by-side";
 import { Payload } from "../payload/viewer";
 import { useGet } from "../polling";
 import { current, linkWith } from "../router";
 import { ReplayLog } from "./job-attempts";
 
 type Difference = Schemas["JobDifference"];
+type Call = NonNullable<Difference["calls"]>[number];
 
 const FINAL_COUNT_MAX = 20;
 const MEASURES: Record<string, string | undefined> = {
@@ -42,7 +43,42 @@ interface Context {
   labels: [string, string];
 }
 
-function ComparedJob({ replay, group, labels, position }: Context & { position: string }): JSX.Element {
+/** All arguments of a call, as each version makes it. */
+function ChangedCall({ call, labels }: { call: Call; labels: Context["labels"] }): JSX.Element {
+  const title = `Call to ${call.target}`;
+  return (
+    <div class="side-by-side" tabIndex={0} role="region" aria-label={title}>
+      <table>
+        <thead>
+          <tr>
+            <th scope="col">
+              <span class="row">
+                {title} <Badge state={call.kind} />
+              </span>
+            </th>
+            <th scope="col">{labels[0]}</th>
+            <th scope="col">{labels[1]}</th>
+          </tr>
+        </thead>
+        <tbody>
+          {call.arguments.map(({ name, old, new: updated }) => (
+            <tr>
+              <th scope="row">{name === "$" ? "payload" : name}</th>
+              <Cell line={old ?? undefined} other={updated ?? undefined} side="old" />
+              <Cell line={updated ?? undefined} other={old ?? undefined} side="new" />
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
+
+function ComparedJob({ position, calls, ...context }: Context & { position: string; calls: Call[] }): JSX.Element {
+  const { replay, group, labels } = context;
+  // A pipeline that ends in a call, such as one that sends mail, has no result to compare.
+  const isShown = (...sides: (Schemas["Event"] | null)[]): boolean =>
+    calls.length === 0 || sides.some((side) => side && side.payload !== "null" && side.payload !== "");
   const at = parsePosition(position);
   const job = useGet(
     "/replays/{name}/jobs/{partition}/{offset}",
@@ -60,11 +96,14 @@ function ComparedJob({ replay, group, labels, position }: Context & { position: 
             </summary>
             {input && <Payload event={input} />}
           </details>
+          {calls.map((call) => (
+            <ChangedCall call={call} labels={labels} />
+          ))}
           {(finals ?? [{ edge: null, old, new: updated }]).slice(0, FINAL_COUNT_MAX).map((last) => (
             <>
               {last.edge && <strong>After edge {last.edge}</strong>}
               {last.new?.error && <JobError error={last.new.error} />}
-              <SideBySide old={last.old} updated={last.new} labels={labels} />
+              {isShown(last.old, last.new) && <SideBySide old={last.old} updated={last.new} labels={labels} />}
             </>
           ))}
           {finals?.length === 0 && <p class="muted">This job is unjudged, or has not been replayed.</p>}
@@ -86,6 +125,7 @@ export function WorstChanges({
   const chosen = current().query.job;
   const selected = chosen ? `${context.replay.spec.source}/${chosen}` : worst[0]?.reference;
   if (!selected) return null;
+  const calls = worst.find((job) => job.reference === selected)?.calls ?? [];
   const move = (event: TargetedKeyboardEvent<HTMLOListElement>): void => {
     const item = (event.target as Element).closest("li");
     const next = (
@@ -142,7 +182,7 @@ export function WorstChanges({
           )}
         </ol>
         <div class="card-body">
-          <ComparedJob key={selected} position={selected} {...context} />
+          <ComparedJob key={selected} position={selected} calls={calls} {...context} />
         </div>
       </div>
     </Card>

@@ -11,7 +11,7 @@ import { fieldName } from "./replay-changes";
 
 export type Comparison = Output<"/replays/{name}/comparison">;
 
-export function Reasons({ verdict: { reasons } }: { verdict: Schemas["ReplayVerdict"] }): JSX.Element | null {
+function Reasons({ verdict: { reasons } }: { verdict: Schemas["ReplayVerdict"] }): JSX.Element | null {
   if (reasons.length === 0) return null;
   return (
     <ul>
@@ -26,7 +26,7 @@ export function Reasons({ verdict: { reasons } }: { verdict: Schemas["ReplayVerd
 export function Verdict({
   comparison: {
     blocked,
-    accepted_by,
+    findings,
     summary: { verdict },
   },
   condition,
@@ -47,14 +47,14 @@ export function Verdict({
         )}
         .
       </>
-    ) : accepted_by ? (
+    ) : findings.every(({ name, state }) => name ?? state !== "open") ? (
       "Set rules or a score for harmless differences, or accept this when you promote."
     ) : (
       `Cannot promote: ${blocked}.`
     );
   return (
     <Notice severity={blocked === null ? "good" : verdict.decision === "fail" ? "bad" : "warn"}>
-      <strong>Verdict: {verdict.decision}.</strong> {isOpen && next}
+      <strong>Comparison: {verdict.decision}.</strong> {isOpen && next}
       <Reasons verdict={verdict} />
       <div>{verdict.could_have_missed}</div>
     </Notice>

@@ -3,7 +3,7 @@ import { ArrowRight, Ban, Bird, Package, Pause, Play, Rocket, SlidersHorizontal,
 import type { JSX } from "preact";
 import { get, post, type Input, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
-import { Checkbox, Field, type Values } from "../components/form";
+import { Checkbox, Field, listOf, type Values } from "../components/form";
 import { Card, Page } from "../components/layout";
 import { Loaded, Notice } from "../components/states";
 import { Ago, Badge, Meter, topicLink } from "../components/values";
@@ -11,19 +11,10 @@ import { count, duration, percent } from "../format";
 import { useGet, useLoad } from "../polling";
 import { current, go, link, linkWith } from "../router";
 import { useCan } from "../session";
+import { acceptedIn, AcceptFields, OverrideField, StoredVerdict } from "./findings";
 import { Canary, CanaryFields, isAborted } from "./replay-canary";
 import { ChangedFields, Distributions, WorstChanges } from "./replay-changes";
-import {
-  NewErrors,
-  NoisyFields,
-  Reasons,
-  RunTime,
-  Score,
-  Steps,
-  WorstGroup,
-  Verdict,
-  type Comparison,
-} from "./replay-verdict";
+import { NewErrors, NoisyFields, RunTime, Score, Steps, WorstGroup, Verdict, type Comparison } from "./replay-verdict";
 import { isPromoted } from "./replays";
 
 type Status = Schemas["ReplayStatus"];
@@ -81,20 +72,13 @@ function askForRules({
   const body = (
     <>
       <p>Rules decide which differences count. They are part of this page's address, so you can share them.</p>
-      <Field
-        name="rules"
-        label="Rules, in TOML"
-        rows={8}
-        value={rules}
-        placeholder={RULES_EXAMPLE}
-        hint="The same as the file of arqon replay diff --rules."
-      />
+      <Field name="rules" label="Rules, in TOML" rows={8} value={rules} placeholder={RULES_EXAMPLE} />
       <Field
         name="condition"
         label="Promote only if"
         value={condition}
         placeholder="data.changed_rate < 0.01"
-        hint="By default, the verdict must be pass."
+        hint="A further requirement, which waives only what it limits."
       />
       <div class="fields">
         <Field name="min_jobs" label="Jobs that must succeed in both" value={min_jobs} placeholder="1" />
@@ -131,17 +115,17 @@ function askForRules({
 
 function askToPromote(
   replay: Status,
-  { summary: { verdict }, old_versions, accepted_by }: Comparison,
+  { old_versions, findings }: Comparison,
   options: Options,
+  verdict?: Schemas["StoredVerdict"] | null,
   canary?: { last?: Schemas["CanaryStatus"] | null },
 ): void {
-  const run = async ({ retire = "", accept, retry, ...limits }: Values): Promise<void> => {
-    const conditions = [options.condition && `(${options.condition})`, accepted_by];
+  const run = async ({ retire, retry, ...limits }: Values, form: HTMLFormElement): Promise<void> => {
     const promotion = await post("/replays/{name}/promote", {
       ...options,
       ...limits,
-      condition: accept ? conditions.filter(Boolean).join(" && ") : options.condition,
-      retire: retire.split(",").map((version) => version.trim()),
+      accept: acceptedIn(form),
+      retire: listOf(retire),
       retry: retry ? true : undefined,
     });
     done(`${promotion.topic} is now ${canary ? "partly " : ""}served by ${replay.operator}.`, promotion);
@@ -160,17 +144,8 @@ function askToPromote(
         required
         value={old_versions.filter((version) => version !== replay.spec.version).join(", ")}
       />
-      {accepted_by && (
-        <>
-          <Notice severity="warn">
-            <strong>Verdict: {verdict.decision}.</strong>
-            <Reasons verdict={verdict} />
-          </Notice>
-          <Checkbox name="accept" required>
-            I accept that, up to <code>{accepted_by}</code>
-          </Checkbox>
-        </>
-      )}
+      <AcceptFields findings={findings} required={verdict?.outcome !== "refused"} />
+      <OverrideField name={replay.operator} verdict={verdict} />
       {canary?.last && isAborted(canary.last) && (
         <Checkbox name="retry" required>
           Try again, although its last canary was {canary.last.phase.replace("_", " ")}
@@ -310,7 +285,7 @@ export function Replay({ name }: { name: string }): JSX.Element {
   const { rules, condition, group, min_jobs, score, score_by, not_worse_by, lower_is_better } = current().query;
   const scoring = { score, score_by, not_worse_by, lower_is_better: lower_is_better ? true : undefined };
   const [options, hasEnded] = [{ name, rules, condition, group, min_jobs, ...scoring }, Boolean(replay?.ended_ms)];
-  const canary = status.data?.canary;
+  const { canary, verdict } = status.data ?? {};
   // A baseline may still be running after the replay has ended, which a warning reports.
   const compared = useLoad(
     replay ? JSON.stringify([replay.id, hasEnded, options]) : null,
@@ -349,14 +324,14 @@ export function Replay({ name }: { name: string }): JSX.Element {
       {canRelease && promotion && <Undo name={name} promotion={promotion} />}
       {canRelease && isOpen && hasEnded && comparison && !replay.spec.baseline && (
         <>
-          <Command icon={Bird} run={() => askToPromote(replay, comparison, options, { last: canary })}>
+          <Command icon={Bird} run={() => askToPromote(replay, comparison, options, verdict, { last: canary })}>
             Start a canary
           </Command>
           {!isAborted(canary) && (
             <Command
               icon={Rocket}
               tone={comparison.blocked === null ? "primary" : undefined}
-              run={() => askToPromote(replay, comparison, options)}
+              run={() => askToPromote(replay, comparison, options, verdict)}
             >
               Promote
             </Command>
@@ -429,8 +404,13 @@ export function Replay({ name }: { name: string }): JSX.Element {
                           instead of version {promotion.retires.join(", ")}.
                         </Notice>
                       )}
+                      {verdict?.outcome === "refused" && <StoredVerdict verdict={verdict} />}
                       {hasEnded && (
-                        <Verdict comparison={comparison} condition={condition} isOpen={isOpen && !isAborted(canary)} />
+                        <Verdict
+                          comparison={comparison}
+                          condition={condition}
+                          isOpen={isOpen && !isAborted(canary) && !app && verdict?.outcome !== "refused"}
+                        />
                       )}
                     </>
                   )}

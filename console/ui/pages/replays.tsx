@@ -13,14 +13,16 @@ import { useGet, useTask } from "../polling";
 import { go, link } from "../router";
 import { SessionContext, useCan } from "../session";
 
+function nameOf({ app, operator_type, operator_id }: Schemas["OperatorRegistration"]): string {
+  return app || (operator_type === "generic" ? operator_id : operator_type);
+}
+
 async function askToStart(mayReplay: (topic: string) => boolean): Promise<void> {
   const [{ topics }, listed] = await Promise.all([get("/topics", {}), get("/operators", {}).catch(() => undefined)]);
   const live =
     listed?.operators.flatMap(({ registration, live }) => (registration && live ? [registration] : [])) ?? [];
   const queues = topics.filter((row) => row.class === "jobs" && mayReplay(row.topic)).map((row) => row.topic);
-  const operators = [
-    ...new Set(live.map((it) => `${it.operator_type === "generic" ? it.operator_id : it.operator_type}@${it.version}`)),
-  ].sort();
+  const operators = [...new Set(live.map((it) => `${nameOf(it)}@${it.version}`))].sort();
   const run = async ({ source = "", operator = "", allow_effects, ...rest }: Values): Promise<void> => {
     const started = await post("/replays", { ...rest, source, operator, allow_effects: Boolean(allow_effects) });
     done(`Started ${started.replay.name}.`, started);
@@ -36,7 +38,7 @@ async function askToStart(mayReplay: (topic: string) => boolean): Promise<void> 
           required
           options={[["", "Choose…"], ...queues.map((topic): [string, string] => [topic, topic])]}
         />
-        <Field name="operator" label="New version" required suggestions={operators} placeholder="type@version" />
+        <Field name="operator" label="New version" required suggestions={operators} placeholder="name@version" />
       </div>
       <p class="muted small">
         {operators.length > 0
@@ -69,6 +71,16 @@ async function askToStart(mayReplay: (topic: string) => boolean): Promise<void> 
     </>
   );
   ask({ title: "Start a replay", confirm: "Start replay", body, run });
+}
+
+export function ReplayProgress({ replay: { completion } }: { replay: Schemas["ReplayStatus"] }): JSX.Element | null {
+  if (completion === null) return null;
+  return (
+    <span class="row nowrap">
+      <Meter label="Progress" share={completion} />
+      {percent(completion)}
+    </span>
+  );
 }
 
 export function isPromoted({ id }: Schemas["ReplayStatus"], promotions: Schemas["Promotion"][]): boolean {
@@ -155,16 +167,7 @@ export function Replays(): JSX.Element {
                         !spec.baseline && <a href={link(`replays/${name}`)}>Compare</a>
                       ),
                   },
-                  {
-                    title: "Progress",
-                    cell: ({ completion }) =>
-                      completion !== null && (
-                        <span class="row nowrap">
-                          <Meter label="Progress" share={completion} />
-                          {percent(completion)}
-                        </span>
-                      ),
-                  },
+                  { title: "Progress", cell: (replay) => <ReplayProgress replay={replay} /> },
                   { title: "Jobs", kind: "number", cell: (replay) => <Count of={replay.jobs} /> },
                   { title: "Started", cell: (replay) => <Ago ms={replay.created_ms} /> },
                 ]}

@@ -49,7 +49,7 @@ function align(old: string[], updated: string[]): Row[] {
   });
 }
 
-function Cell({ line, other, side }: { line?: string; other?: string; side: "old" | "new" }): JSX.Element {
+export function Cell({ line, other, side }: { line?: string; other?: string; side: "old" | "new" }): JSX.Element {
   if (line === undefined) return <td class={other === undefined ? undefined : "absent"} />;
   const [own, others] = [
     tokens(line.length > LINE_SIZE_MAX ? `${line.slice(0, LINE_SIZE_MAX)}…` : line),

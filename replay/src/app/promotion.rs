@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::status::{document, is_live_on, record, summary, version_in};
 use crate::candidate::Candidate;
 use crate::promote::Admission;
-use crate::{PromoteError, PromoteOptions, evidence_warnings};
+use crate::{Judgement, PromoteError, PromoteOptions, evidence_warnings, gate};
 
 /// The outcome of a command that changes an app.
 #[derive(Clone, Debug)]
@@ -75,14 +75,41 @@ pub async fn promote(
     options: PromoteOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Change, PromoteError> {
+    let candidate = with_newest_replays(client, control, app, version, &options, progress).await?;
+    candidate.promote(control, &options, progress).await
+}
+
+/// What the gate would find in a promotion. It stores no verdict.
+///
+/// # Errors
+/// The app is unknown, or a replay cannot be compared.
+pub async fn preview(
+    client: &Client,
+    control: &mut Control,
+    app: &str,
+    version: &str,
+    options: &PromoteOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Judgement, Error> {
+    gate::judge(&with_newest_replays(client, control, app, version, options, progress).await?, options)
+}
+
+async fn with_newest_replays(
+    client: &Client,
+    control: &mut Control,
+    app: &str,
+    version: &str,
+    options: &PromoteOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Candidate, Error> {
     let app = options.expected(version).wait(control, app, progress).await?;
     let mut candidate = Candidate::of_app(client, control, &app, version).await?;
     // A running canary has had its replays checked.
     if candidate.phase != AppPhase::Canary && options.hotfix.is_none() {
         candidate.find_results().await?;
-        candidate.compare_newest(control, &options, progress).await?;
+        candidate.compare_newest(control, options, progress).await?;
     }
-    candidate.promote(control, &options, progress).await
+    Ok(candidate)
 }
 
 impl Candidate {

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use arqon_admin::pipelines::{self, Pipelines};
 use arqon_proto::limits::JOB_LIST_COUNT_MAX;
 use arqon_sdk::{Client, Error, JobFilter, JobPage, wire::JobSummary};
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use super::filter::{FilterArgs, naming_flag, warn_of};
 use super::pipeline::{self, PipelineArgs};
 use super::{escaped, progress_document, progress_text};
 use crate::command::consume::printable;
-use crate::connect::Connect;
+use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output, progress};
 
@@ -21,7 +22,11 @@ const CELL_SIZE_MAX: usize = 60;
 #[derive(Clone, Debug, clap::Args)]
 pub struct ListArgs {
     /// Name of the jobs topic
-    topic: String,
+    #[arg(required_unless_present = "app")]
+    topic: Option<String>,
+    /// List the pipelines of all queues of this app, each as the job that started it
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["topic", "cursor", "pipeline"])]
+    app: Option<String>,
     /// The most jobs to list
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(JOB_LIST_COUNT_MAX)))]
     limit: u32,
@@ -31,7 +36,7 @@ pub struct ListArgs {
     #[command(flatten)]
     pipeline: PipelineArgs,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectControl,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
@@ -44,23 +49,43 @@ pub struct ListArgs {
 /// # Errors
 /// The filter is invalid, the topic is not a jobs topic, or the cluster is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
-    let topic = &args.topic;
     let filter = args.filter.filter(&args.pipeline)?;
     let client = args.connect.client().await?;
-    let page = scan(&client, topic, &filter, args.limit, args.cursor).await.map_err(naming_flag)?;
-    if page.unknown_count > 0 {
-        let jobs = output::counted(page.unknown_count, "job");
+    let (mut document, found, more) = match (args.topic, args.app) {
+        (Some(topic), _) => {
+            let page = scan(&client, &topic, &filter, args.limit, args.cursor).await.map_err(naming_flag)?;
+            let JobPage { jobs, cursor, filter_error, unknown_count } = page;
+            let jobs = jobs.into_iter().map(|job| (topic.clone(), job)).collect();
+            let more = cursor.as_ref().map(|cursor| format!("continue with --cursor {cursor}"));
+            let found = Pipelines { jobs, filter_error, unknown_count, ..Default::default() };
+            (json!({ "topic": topic, "cursor": cursor }), found, more)
+        }
+        (None, app) => {
+            let app = app.unwrap_or_default();
+            let mut control = args.connect.control().await?;
+            let status = arqon_replay::app::status(&mut control, &app, &|_| {}).await?;
+            let queues = pipelines::queues_of(&status);
+            let found = pipelines::list(&client, queues, &filter, args.limit, None).await.map_err(naming_flag)?;
+            let more = found.is_partial.then(|| "raise --limit, or narrow the filters".to_owned());
+            (json!({ "app": app, "partial": found.is_partial }), found, more)
+        }
+    };
+    if let Some((topic, error)) = found.errors.into_iter().next() {
+        return Err(Failure::from(error).at(&topic));
+    }
+    if found.unknown_count > 0 {
+        let jobs = output::counted(found.unknown_count, "job");
         eprintln!("arqon: left out {jobs} whose final outcome is unknown; list without --state to see why");
     }
-    warn_of(page.filter_error.as_deref());
+    warn_of(found.filter_error.as_deref());
     if args.json {
-        let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job, !filter.step_only)).collect();
-        return output::json(&json!({ "topic": topic, "jobs": jobs, "cursor": page.cursor }));
+        document["jobs"] = found.jobs.iter().map(|(topic, job)| job_document(topic, job, !filter.step_only)).collect();
+        return output::json(&document);
     }
-    let rows: Vec<Vec<String>> = page.jobs.iter().map(|job| row(topic, job)).collect();
+    let rows: Vec<Vec<String>> = found.jobs.iter().map(|(topic, job)| row(topic, job)).collect();
     output::table(&["JOB", "STATE", "TIME", "ID", "KEY", "ATTEMPT", "WORKER", "PROGRESS OR ERROR"], &rows)?;
-    if let Some(cursor) = page.cursor {
-        eprintln!("arqon: there may be more; continue with --cursor {cursor}");
+    if let Some(more) = more {
+        eprintln!("arqon: there may be more; {more}");
     }
     Ok(())
 }
@@ -126,7 +151,7 @@ fn row(topic: &str, job: &JobSummary) -> Vec<String> {
     ]
 }
 
-fn document(topic: &str, job: &JobSummary, is_followed: bool) -> Value {
+fn job_document(topic: &str, job: &JobSummary, is_followed: bool) -> Value {
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
     let run = |offset: u64| format!("{topic}/{}/{offset}", job.partition);
     let mut document = json!({
