@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -35,7 +36,7 @@ pub fn provenance_headers((calibration, instrument, commit): Provenance) -> Vec<
 /// An event to publish. The producer validates it.
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct NewEvent {
-    event: arqon_sdk::NewEvent,
+    event: Arc<arqon_sdk::NewEvent>,
     /// The value of [`CONTENT_HEADER`].
     content: Option<String>,
 }
@@ -45,9 +46,14 @@ impl NewEvent {
         &self.event
     }
 
+    /// For the events of a map, which are checked and then kept until they are stored.
+    pub fn shared(&self) -> Arc<arqon_sdk::NewEvent> {
+        self.event.clone()
+    }
+
     /// The event as a job's result.
     pub fn result(&self) -> arqon_sdk::NewEvent {
-        let mut result = self.event.clone();
+        let mut result = self.event().clone();
         result.headers.retain(|(name, _)| name != CONTENT_HEADER);
         // One header is left for the trace context.
         let content = self.content.clone().filter(|_| result.headers.len() + 1 < HEADER_COUNT_MAX);
@@ -155,15 +161,15 @@ impl NewEvent {
         for name in artifacts {
             event = event.artifact(&artifact_of(&name)?);
         }
-        Ok(Self { event, content })
+        Ok(Self { event: event.into(), content })
     }
 
     fn pinned_to(&self, app_version: &str) -> Self {
-        Self { event: self.event.clone().pinned_to(app_version), content: None }
+        Self { event: self.event().clone().pinned_to(app_version).into(), content: None }
     }
 
     fn with_parent(&self, job: &Event) -> Self {
-        Self { event: self.event.clone().parent(&Parent::new(&job.event)), content: None }
+        Self { event: self.event().clone().parent(&Parent::new(&job.event)).into(), content: None }
     }
 
     #[getter]
@@ -188,7 +194,7 @@ impl NewEvent {
 
     /// The event as a consumer of `topic` would read it, for tests without a bus.
     fn as_event(&self, topic: String) -> PyResult<Event> {
-        let new = self.event.clone();
+        let new = self.event().clone();
         let event = wire::Event {
             id: new.id.unwrap_or_else(|| uuid::Uuid::now_v7().into_bytes()).to_vec().into(),
             r#type: new.event_type.into(),

@@ -99,7 +99,7 @@ impl Producer {
 
     fn first_invalid(&self, events: Vec<PyRef<'_, NewEvent>>) -> PyResult<Pending> {
         let producer = self.producer.get()?.clone();
-        let events: Vec<_> = events.iter().map(|event| event.event().clone()).collect();
+        let events: Vec<_> = events.iter().map(|event| event.shared()).collect();
         Ok(Pending::new(async move {
             for (index, event) in events.iter().enumerate() {
                 if let Err(error) = producer.check(event).await {

@@ -38,7 +38,7 @@ pub struct Submitter(ProcessLocal<Arc<Shared>>);
 
 struct Shared {
     producer: arqon_sdk::Producer,
-    unsent: Mutex<Vec<(u64, NewEvent)>>,
+    unsent: Mutex<Vec<(u64, Arc<NewEvent>)>>,
     /// Large payloads are uploaded one at a time, which keeps their jobs in order.
     upload: Arc<tokio::sync::Mutex<()>>,
     /// The sweep limits the number of jobs, and so the length of this queue.
@@ -118,10 +118,10 @@ impl Submitter {
 
     fn submit(&self, number: u64, job: &event::NewEvent, retry_of: Option<(String, u32, u64)>) -> PyResult<()> {
         let shared = self.0.get()?;
-        let mut job = job.event().clone();
+        let mut job = job.shared();
         if let Some((topic, partition, offset)) = retry_of {
             // `NewEvent::retry_of` would remove the delay and expiry time, but here they are meant for the new run.
-            job.headers.extend(retry_headers(&topic, partition, offset));
+            Arc::make_mut(&mut job).headers.extend(retry_headers(&topic, partition, offset));
         }
         let mut unsent = shared.unsent.lock();
         unsent.push((number, job));
@@ -181,12 +181,12 @@ impl Submitter {
 async fn store(
     producer: arqon_sdk::Producer,
     upload: Arc<tokio::sync::Mutex<()>>,
-    job: NewEvent,
+    job: Arc<NewEvent>,
 ) -> Result<Receipt, Error> {
     let _upload = if job.payload.len() > PAYLOAD_SIZE_MAX { Some(upload.lock().await) } else { None };
     loop {
         // Boxed, so that this future is small while it waits for the receipt.
-        let receipt = async { Box::pin(producer.send(job.clone())).await?.await };
+        let receipt = async { Box::pin(producer.send(NewEvent::clone(&job))).await?.await };
         match receipt.await {
             Err(error) if error.is_transient() => {}
             receipt => return receipt,
