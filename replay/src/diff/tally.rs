@@ -224,7 +224,7 @@ impl<'a> Tally<'a> {
             }
             (Some((topic, new)), _) => {
                 let reason = format!("the job is handed over to {topic}, which the new version does not have");
-                self.comparison.put_partial(job, [old, new], &reason)
+                self.comparison.put_partial(job, [old, new].map(only_calls).each_ref(), &reason)
             }
             (None, Some(recorded)) if is_live_success => self.comparison.put_rerun(job, old, recorded),
             (None, _) => self.comparison.put_old(job, old),
@@ -340,9 +340,13 @@ impl Reference<'_> {
     }
 }
 
+fn only_calls(outcome: &Outcome) -> Outcome {
+    Outcome { calls: outcome.calls.clone(), ..Outcome::default() }
+}
+
 /// The calls that both runs can have made, if the new one `ran` some steps and failed at `topic`.
 fn calls_before(topic: &str, ran: &[String], old: &Outcome, new: &Outcome) -> [Outcome; 2] {
-    let [mut old, mut new] = [old, new].map(|it| Outcome { calls: it.calls.clone(), ..Outcome::default() });
+    let [mut old, mut new] = [old, new].map(only_calls);
     new.calls.made.retain(|call| call.caller.as_deref() != Some(topic));
     let mut targets: Vec<_> = new.calls.made.iter().map(|call| &call.target).collect();
     old.calls.made.retain(|call| match &call.caller {

@@ -23,6 +23,8 @@ pub(super) struct Claim {
 pub(super) struct Targets<'a> {
     pub not_run: BTreeSet<&'a str>,
     without_value: BTreeSet<&'a str>,
+    /// The queues that the new run reaches and its version lacks. What follows them was recorded by any earlier version.
+    removed: BTreeSet<&'a str>,
 }
 
 fn topic_of(step: &Step) -> &str {
@@ -36,6 +38,8 @@ impl<'a> Targets<'a> {
             matches!(plan.steps.get(topic), Some(Action::Recorded { .. })) && plan.removed.iter().all(|it| it != topic)
         };
         let skipped = new.steps.iter().filter(|step| !step.has_run && step.result.is_some());
+        let is_removed = |topic: &&str| plan.selection.is_some() && plan.removed.iter().any(|it| it == topic);
+        let removed = skipped.clone().filter(|step| step.parent.is_some()).map(topic_of).filter(is_removed).collect();
         let not_run = old.steps.iter().filter(is_recorded).chain(skipped).map(topic_of).collect();
         // The recorded steps decide, if there are any.
         let mut returns_nothing = BTreeMap::new();
@@ -49,16 +53,23 @@ impl<'a> Targets<'a> {
             returns_nothing.extend(own);
         }
         let without_value = returns_nothing.into_iter().filter_map(|(topic, is_empty)| is_empty.then_some(topic));
-        Self { not_run, without_value: without_value.collect() }
+        Self { not_run, without_value: without_value.collect(), removed }
     }
 
     pub(super) fn calls_of(&self, trace: &Trace) -> MadeCalls {
         let mut made = MadeCalls::default();
         let mut delays_ms = Vec::<u64>::new();
-        for step in &trace.steps {
+        let mut unknown = HashSet::new();
+        for (index, step) in trace.steps.iter().enumerate() {
             let topic = topic_of(step);
             let earlier_delay_ms = step.parent.map_or(0, |parent| delays_ms[parent]);
             delays_ms.push(step.parent.map_or(0, |_| earlier_delay_ms.saturating_add(delay_ms_of(&step.input))));
+            let is_lost =
+                |parent: usize| unknown.contains(&parent) || self.removed.contains(topic_of(&trace.steps[parent]));
+            if step.parent.is_some_and(is_lost) {
+                unknown.insert(index);
+                continue;
+            }
             let Some(result) = &step.result else { continue };
             let is_run = !self.not_run.contains(topic);
             if is_run {
