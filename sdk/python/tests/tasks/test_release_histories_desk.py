@@ -193,7 +193,10 @@ HISTORY = [
         before=tickets,
     ),
     Version(
-        Kind.INTENDED, "renames the task after the paid step", {"decision_task": "route"}, intends=("decide", "route")
+        Kind.INTENDED,
+        "renames the task after the paid step",
+        {"decision_task": "route"},
+        intends=("decide", "route", "not-evaluated"),
     ),
     Version(Kind.HARMLESS, "its release is killed and run again", before=tickets, mishap=Mishap.RESTARTED),
     Version(
@@ -222,8 +225,13 @@ HISTORY = [
     Version(Kind.HARMLESS, "unchanged code after the exchange rates have changed", before=new_rates),
     Version(Kind.REGRESSION, "breaks the audit, whose only job ran on version 1", {"audit_threshold": 900}),
     Version(Kind.INTENDED, "adds a task", {"has_vouchers": True}, intends=("voucher",), before=tickets),
-    # The recorded inputs of `route` lack the argument, so the report may ask to accept that task untested.
-    Version(Kind.HARMLESS, "a new required argument after the paid step", {"passes_channel": True}, intends=("route",)),
+    # The recorded inputs of `route` lack the argument, so the report may ask to accept that as not evaluated.
+    Version(
+        Kind.HARMLESS,
+        "a new required argument after the paid step",
+        {"passes_channel": True},
+        intends=("route", "not-evaluated"),
+    ),
     Version(Kind.HARMLESS, "unchanged code, with old and new arguments retained", before=tickets),
 ]
 
