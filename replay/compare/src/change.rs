@@ -164,8 +164,7 @@ fn options_of(call: &Call) -> Option<Vec<Shown>> {
 fn fields_of(payload: &[u8], prefix: &str) -> Option<Vec<Shown>> {
     let Value::Object(fields) = json::read(payload).ok()? else { return None };
     let shown = fields.iter().map(|(name, value)| {
-        let mut whole = String::new();
-        value.write(&mut whole);
+        let whole = value.text();
         Shown { name: format!("{prefix}{name}"), excerpt: input::json_excerpt(value), whole }
     });
     Some(shown.collect())

@@ -13,9 +13,10 @@ use serde::{Deserialize, Serialize};
 /// | failed | succeeded | newly fixed |
 /// | any | none | missing |
 /// | none | any | only new |
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Class {
+    #[default]
     Equal,
     BothFailed,
     Changed,

@@ -13,7 +13,7 @@ use crate::{
     parsed::Parsed,
     path::{ARTIFACTS_FIELD, OPTIONS_FIELD, Step},
     payload::{Field, Rescaled, decoded, key, vector},
-    rules::{Entry, Rule, Setting},
+    rules::{Entry, Rule, Setting, matches_schema},
     summary::{RuleProblem, RuleWarning},
     tagged::{element_step, field_step, wraps_list},
 };
@@ -163,7 +163,7 @@ impl Coverage {
         if self.schemas.is_empty() {
             return "no job succeeded in both versions".to_owned();
         }
-        if self.schemas.iter().any(|schema| rule.matches_schema(schema)) {
+        if self.schemas.iter().any(|schema| matches_schema(&rule.schema, schema)) {
             return "an earlier rule takes precedence".to_owned();
         }
         let schemas: Vec<_> = self.schemas.iter().map(|schema| format!("{schema:?}")).collect();

@@ -157,7 +157,7 @@ impl Differences {
         example: impl FnOnce() -> Example,
     ) {
         self.add_count += 1;
-        if self.is_over_capacity_with(&location) {
+        if self.locations.len() == PATH_COUNT_MAX && self.locations.keys().next_back() < Some(&location) {
             self.is_truncated = true;
             return;
         }
@@ -198,11 +198,6 @@ impl Differences {
             }
             self.truncate();
         }
-    }
-
-    fn is_over_capacity_with(&self, location: &Location) -> bool {
-        self.locations.len() == PATH_COUNT_MAX
-            && self.locations.last_key_value().is_some_and(|(last, _)| last < location)
     }
 
     fn truncate(&mut self) {

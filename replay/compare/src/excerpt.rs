@@ -39,10 +39,20 @@ pub(crate) fn excerpts_within(old: &str, new: &str, length: usize, context: usiz
     })
 }
 
+/// Keeps `length` characters, and adds an ellipsis if there were more.
+pub(crate) fn shortened(text: &str, length: usize) -> String {
+    text.char_indices().nth(length).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
 /// Shortens a single string, keeping its start.
 pub(crate) fn excerpt(text: &str) -> String {
-    let [shown, _] = excerpts(text, "");
-    shown
+    shortened(text, EXCERPT_LENGTH_MAX)
+}
+
+/// The first `count` bytes in hexadecimal, and an ellipsis if there are more.
+pub(crate) fn hexadecimal(bytes: &[u8], count: usize) -> String {
+    let shown: Vec<_> = bytes.iter().take(count).map(|byte| format!("{byte:02x}")).collect();
+    shown.join(" ") + if bytes.len() > count { " …" } else { "" }
 }
 
 /// Shortens an error in the middle, because the last line of a traceback names the cause.

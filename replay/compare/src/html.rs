@@ -3,13 +3,11 @@
 use std::fmt::{Result, Write};
 
 use crate::{
-    About, Class, Distribution, Example, JobDifference, Measure, PathDifference, Summary, Verdict,
-    display::{
-        baseline, change, count, counted, distance, distribution_label, header, noisy_path_changes, noisy_path_label,
-        not_compared, notes, number, path_label, printable, remark, share, sides, warnings,
-    },
+    About, Class, Counts, Distribution, Example, JobDifference, Measure, PathDifference, Summary, Verdict,
+    display::{change, count, counted, distance, distribution_label, header, number, path_label, printable, sides},
     excerpt::parts,
-    markup::escaped,
+    markup::{Markup::Html, escaped},
+    sections::{self, style},
     worst::selection,
 };
 
@@ -36,21 +34,12 @@ fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
          <title>{title}</title>\n<style>\n{}</style>\n</head>\n<body>\n<main>\n<h1>{title}</h1>\n",
         include_str!("html.css")
     )?;
-    write!(out, "<dl>")?;
-    for (name, value) in header(about) {
-        write!(out, "<div><dt>{name}</dt><dd>{}</dd></div>", escaped(&value))?;
-    }
-    writeln!(out, "</dl>")?;
+    write_list(out, header(about))?;
     write_verdict(out, &summary.verdict)?;
-    notes(summary).try_for_each(|note| writeln!(out, "<p>{}</p>", escaped(&note)))?;
-    for warning in warnings(summary, about) {
-        writeln!(out, "<p><strong>Warning:</strong> {}</p>", escaped(&warning))?;
-    }
-    write_classes(out, summary)?;
-    write_steps(out, about)?;
-    write_noise(out, summary)?;
-    out.extend(summary.score.iter().map(crate::score::report::html));
-    write_worst(out, summary)?;
+    out.push_str(&sections::notes(Html, summary, about));
+    write_bar(out, &summary.counts)?;
+    out.push_str(&sections::figures(Html, summary, about));
+    writeln!(out, "<div class=\"worst\">{}</div>", worst(summary))?;
     write_distributions(out, &summary.distributions)?;
     write_paths(out, summary)?;
     write_jobs(out, "Newly fixed, with their old errors", summary, Class::NewlyFixed)?;
@@ -69,90 +58,38 @@ fn write_verdict(out: &mut String, verdict: &Verdict) -> Result {
     writeln!(out, "</article>")
 }
 
-/// The CSS class that sets the colour.
-fn style(class: Class) -> String {
-    class.label().replace(' ', "-")
-}
-
-fn write_classes(out: &mut String, summary: &Summary) -> Result {
-    let counts = &summary.counts;
+fn write_bar(out: &mut String, counts: &Counts) -> Result {
     let present = || Class::ALL.into_iter().filter(|class| counts.of(*class) > 0);
     let label: Vec<_> = present().map(|class| format!("{} {}", count(counts.of(class)), class.label())).collect();
     write!(out, "<div class=\"bar\" role=\"img\" aria-label=\"{}\">", label.join(", "))?;
     for class in present() {
         write!(out, "<span class=\"{}\" style=\"flex:{}\"></span>", style(class), counts.of(class))?;
     }
-    writeln!(out, "</div>\n<div class=\"wide\"><table>")?;
-    writeln!(
-        out,
-        "<tr><th>class</th><th class=\"number\">jobs</th><th class=\"number\">share</th><th>examples</th></tr>"
-    )?;
-    for class in present() {
-        let number = counts.of(class);
-        let examples = Vec::from_iter(summary.examples_of(class).take(4).map(|example| example.job.to_string()));
-        let example_text = remark(class, counts).unwrap_or_else(|| examples.join(", "));
-        writeln!(
-            out,
-            "<tr><td class=\"name\"><span class=\"key {}\"></span>{}</td><td class=\"number\">{}</td><td class=\"number\">{}</td>\
-             <td class=\"soft\">{example_text}</td></tr>",
-            style(class),
-            class.label(),
-            count(number),
-            escaped(&share(number, counts))
-        )?;
-    }
-    for (name, jobs) in not_compared(counts) {
-        let share = escaped(&share(jobs, counts));
-        let jobs = count(jobs);
-        write!(out, "<tr><td><span class=\"key\"></span>{name}</td><td class=\"number\">{jobs}</td>")?;
-        writeln!(out, "<td class=\"number\">{share}</td><td></td></tr>")?;
-    }
-    writeln!(out, "</table></div>")
+    writeln!(out, "</div>")
 }
 
-fn write_steps(out: &mut String, about: &About) -> Result {
-    if about.steps.is_empty() {
-        return Ok(());
-    }
-    writeln!(out, "<h2>Steps</h2>\n<div class=\"wide\"><table>")?;
-    write!(out, "<tr><th>step</th><th>in this replay</th>")?;
-    writeln!(out, "<th class=\"number\">jobs run</th><th class=\"number\">diverged here</th></tr>")?;
-    for step in &about.steps {
-        let [jobs, diverged] = [step.jobs, step.diverged].map(count);
-        write!(out, "<tr><td><code>{}</code></td><td>{}</td>", escaped(&step.topic), escaped(&step.action))?;
-        writeln!(out, "<td class=\"number\">{jobs}</td><td class=\"number\">{diverged}</td></tr>")?;
-    }
-    writeln!(out, "</table></div>")
+fn soft(content: &str) -> String {
+    format!("<div class=\"soft\">{content}</div>")
 }
 
-fn write_worst(out: &mut String, summary: &Summary) -> Result {
-    if summary.worst.is_empty() {
-        return Ok(());
-    }
-    writeln!(out, "<h2>Worst changes</h2>\n<div class=\"wide\"><table class=\"worst\">")?;
-    writeln!(out, "<tr><th>job</th><th>change</th><th>input</th><th>result</th></tr>")?;
-    for job in selection(&summary.worst, WORST_COUNT_MAX) {
-        let [id, input] = [&job.id, &job.input].map(|text| escaped(text.as_deref().unwrap_or_default()));
-        write!(out, "<tr><td>{}<div class=\"soft\">{id}</div></td>", job.job)?;
-        write!(out, "<td><div class=\"name\"><span class=\"key {}\"></span>{}</div>", style(job.kind), change(job))?;
+fn labelled(label: &str, text: &str) -> String {
+    format!("<div class=\"side\"><span class=\"soft\">{label}</span>{}</div>", Html.code(text))
+}
+
+fn worst(summary: &Summary) -> String {
+    let rows = selection(&summary.worst, WORST_COUNT_MAX).into_iter().map(|job| {
+        let mut change = Html.keyed(&style(job.kind), &change(job));
         if let Some(path) = job.path.as_ref().filter(|path| *path != "$" || job.changed_paths > 1) {
-            let more = match job.changed_paths {
-                0 | 1 => String::new(),
-                paths => format!(" and {}", counted(paths - 1, "other path")),
-            };
-            write!(out, "<div class=\"soft\">at <code>{}</code>{more}</div>", escaped(path))?;
+            let more =
+                (job.changed_paths > 1).then(|| format!(" and {}", counted(job.changed_paths - 1, "other path")));
+            change += &soft(&format!("at {}{}", Html.code(path), more.unwrap_or_default()));
         }
-        if let Some(step) = &job.diverged_at {
-            write!(out, "<div class=\"soft\">diverged at <code>{}</code></div>", escaped(step))?;
-        }
-        write!(out, "</td><td><code>{input}</code></td><td>")?;
-        for (side, text) in ["old", "new"].into_iter().zip(sides(job)) {
-            let Some(text) = text else { continue };
-            write!(out, "<div class=\"side\"><span class=\"soft\">{side}</span><code>{}</code></div>", escaped(&text))?;
-        }
-        writeln!(out, "</td></tr>")?;
-    }
-    writeln!(out, "</table></div>")
+        change.extend(job.diverged_at.iter().map(|step| soft(&format!("diverged at {}", Html.code(step)))));
+        let name = format!("{}{}", job.job, soft(&escaped(job.id.as_deref().unwrap_or_default())));
+        let result = ["old", "new"].into_iter().zip(sides(job)).filter_map(|(side, text)| Some(labelled(side, &text?)));
+        [name, change, Html.code(job.input.as_deref().unwrap_or_default()), result.collect()]
+    });
+    Html.table(Some("Worst changes"), ["job", "change", "input", "result"], 0..0, rows)
 }
 
 fn write_distributions(out: &mut String, all: &[Distribution]) -> Result {
@@ -169,11 +106,7 @@ fn write_distributions(out: &mut String, all: &[Distribution]) -> Result {
     for one in all.iter().take(DISTRIBUTION_COUNT_MAX) {
         write_distribution(out, one, &distribution_label(one, all))?;
     }
-    writeln!(out, "</div>")?;
-    match all.len().saturating_sub(DISTRIBUTION_COUNT_MAX) {
-        0 => Ok(()),
-        more => writeln!(out, "<p class=\"soft\">And {}.</p>", counted(more as u64, "other path")),
-    }
+    writeln!(out, "</div>{}", Html.more(all.len().saturating_sub(DISTRIBUTION_COUNT_MAX) as u64, "other path"))
 }
 
 fn write_distribution(out: &mut String, one: &Distribution, path: &str) -> Result {
@@ -210,11 +143,14 @@ fn write_distribution(out: &mut String, one: &Distribution, path: &str) -> Resul
         let value = if bins.len() % 2 == 0 { middle.from } else { middle.from.sqrt() * middle.to.sqrt() };
         write!(out, "<span>{}</span><span>{}</span>", number(value), number(one.max))?;
     }
-    write!(out, "</div>\n<dl>")?;
-    for (name, value) in [("p50", one.p50), ("p90", one.p90), ("p99", one.p99), ("max", one.max)] {
-        write!(out, "<div><dt>{name}</dt><dd>{}</dd></div>", number(value))?;
-    }
-    writeln!(out, "</dl>\n</article>")
+    writeln!(out, "</div>")?;
+    write_list(out, ["p50", "p90", "p99", "max"].into_iter().zip([one.p50, one.p90, one.p99, one.max].map(number)))?;
+    writeln!(out, "</article>")
+}
+
+fn write_list(out: &mut String, entries: impl IntoIterator<Item = (&'static str, String)>) -> Result {
+    let entry = |(name, value): (&str, String)| format!("<div><dt>{name}</dt><dd>{}</dd></div>", escaped(&value));
+    writeln!(out, "<dl>{}</dl>", String::from_iter(entries.into_iter().map(entry)))
 }
 
 fn write_jobs(out: &mut String, title: &str, summary: &Summary, class: Class) -> Result {
@@ -234,16 +170,12 @@ fn write_paths(out: &mut String, summary: &Summary) -> Result {
     if paths.is_empty() {
         return Ok(());
     }
-    writeln!(out, "<h2>Where results differ</h2>\n<div class=\"wide\"><table>")?;
-    writeln!(out, "<tr><th>path</th><th class=\"number\">jobs</th><th>max difference</th></tr>")?;
-    for (index, path) in paths.iter().enumerate() {
-        let name = format!("<code>{}</code>", escaped(&path_label(path, paths)));
+    let rows = paths.iter().enumerate().map(|(index, path)| {
+        let name = Html.code(&path_label(path, paths));
         let name = if index < EXAMPLE_COUNT_MAX { format!("<a href=\"#path-{index}\">{name}</a>") } else { name };
-        let jobs = count(path.jobs);
-        let distance = escaped(&distance(&path.extremes));
-        writeln!(out, "<tr><td>{name}</td><td class=\"number\">{jobs}</td><td>{distance}</td></tr>")?;
-    }
-    writeln!(out, "</table></div>")?;
+        [name, count(path.jobs), escaped(&distance(&path.extremes))]
+    });
+    out.push_str(&Html.table(Some("Where results differ"), ["path", "jobs", "max difference"], 1..2, rows));
     if *paths_left_out > 0 {
         let qualifier = if *paths_are_cut { "at least " } else { "" };
         writeln!(out, "<p class=\"soft\">And {qualifier}{}.</p>", counted(*paths_left_out, "other path"))?;
@@ -262,12 +194,8 @@ fn write_example(out: &mut String, index: usize, path: &PathDifference, all: &[P
         out,
         "<article id=\"path-{index}\">\n<h3><code>{name}</code> <span class=\"soft\">in job {job}</span></h3>"
     )?;
-    if let Some(input) = path.worst.as_ref().and_then(|worst| worst.input.as_ref()) {
-        writeln!(out, "<div class=\"side\"><span class=\"soft\">input</span><code>{}</code></div>", escaped(input))?;
-    }
-    if let Some(note) = note {
-        writeln!(out, "<p class=\"soft\">{}</p>", escaped(note))?;
-    }
+    out.extend(path.worst.iter().flat_map(|worst| &worst.input).map(|input| labelled("input", input)));
+    out.extend(note.iter().map(|note| soft(&escaped(note))));
     let [old_text, new_text] = [old, new].map(|text| printable(text.as_deref().unwrap_or_default()));
     let [old_parts, new_parts] = parts(&old_text, &new_text);
     write!(out, "<div class=\"pair\">")?;
@@ -283,34 +211,4 @@ fn write_example(out: &mut String, index: usize, path: &PathDifference, all: &[P
         }
     }
     writeln!(out, "</div>\n</article>")
-}
-
-fn write_noise(out: &mut String, summary: &Summary) -> Result {
-    let Summary { verdict, noise, .. } = summary;
-    if noise.jobs == 0 {
-        return Ok(());
-    }
-    writeln!(out, "<h2>Noise</h2>\n<p>{}</p>", baseline(noise))?;
-    if verdict.paths.is_empty() {
-        return Ok(());
-    }
-    writeln!(out, "<div class=\"wide\"><table>")?;
-    writeln!(out, "<tr><th>path</th><th>result</th><th>baseline vs old</th><th>new vs old</th><th>finding</th></tr>")?;
-    for one in &verdict.paths {
-        let path = escaped(&noisy_path_label(one, &verdict.paths));
-        let status = one.status.label();
-        write!(
-            out,
-            "<tr><td><code>{path}</code></td><td class=\"name\"><span class=\"key status {status}\"></span>{status}</td>"
-        )?;
-        for changes in noisy_path_changes(one, noise) {
-            write!(out, "<td class=\"name\">{}</td>", escaped(&changes))?;
-        }
-        writeln!(out, "<td>{}</td></tr>", escaped(&one.message))?;
-    }
-    writeln!(out, "</table></div>")?;
-    match noise.paths_left_out {
-        0 => Ok(()),
-        more => writeln!(out, "<p class=\"soft\">And {}.</p>", counted(more, "other path")),
-    }
 }

@@ -4,6 +4,7 @@ use crate::{
     Outcome,
     array::Array,
     display::counted,
+    excerpt::{hexadecimal, shortened},
     json::{self, Value, write_text},
     limits::INPUT_LENGTH_MAX,
 };
@@ -23,11 +24,7 @@ pub(crate) fn excerpt(Outcome { payload, layout, .. }: &Outcome) -> String {
     }
     match str::from_utf8(payload) {
         Ok(text) if !text.contains('\0') => shortened(text, INPUT_LENGTH_MAX),
-        _ => {
-            let start: Vec<_> = payload.iter().take(ITEM_COUNT_MAX).map(|byte| format!("{byte:02x}")).collect();
-            let more = if payload.len() > ITEM_COUNT_MAX { " …" } else { "" };
-            format!("{}: {}{more}", counted(payload.len() as u64, "byte"), start.join(" "))
-        }
+        _ => format!("{}: {}", counted(payload.len() as u64, "byte"), hexadecimal(payload, ITEM_COUNT_MAX)),
     }
 }
 
@@ -42,11 +39,6 @@ pub(crate) fn json_excerpt(value: &Value<'_>) -> String {
         }
     }
     shortened(&text, INPUT_LENGTH_MAX)
-}
-
-/// Keeps `length` characters, and adds an ellipsis if there were more.
-fn shortened(text: &str, length: usize) -> String {
-    text.char_indices().nth(length).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 /// Whether a string is a long run of base64 or hexadecimal, of which a reader needs only the start.

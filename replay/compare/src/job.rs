@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Calls;
 
 /// A job's position in the jobs topic, displayed as `partition/offset`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Job {
     pub partition: u32,
     pub offset: u64,

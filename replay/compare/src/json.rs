@@ -38,12 +38,28 @@ pub(crate) fn read(payload: &[u8]) -> Result<Value<'_>, Error> {
 /// The payload as compact JSON with sorted names. Numbers keep their digits. `None` if it is not JSON.
 #[must_use]
 pub fn canonical_json(payload: &[u8]) -> Option<String> {
-    let mut text = String::new();
-    read(payload).ok()?.write(&mut text);
-    Some(text)
+    read(payload).ok().map(|value| value.text())
 }
 
-impl Value<'_> {
+impl<'a> Value<'a> {
+    /// The value of an object's field.
+    pub(crate) fn field(&self, name: &str) -> Option<&Value<'a>> {
+        let Value::Object(fields) = self else { return None };
+        Some(&fields[fields.binary_search_by(|field| compare_names(&field.0, name)).ok()?].1)
+    }
+
+    /// `None` unless it is a number in the range of a double.
+    pub(crate) fn to_double(&self) -> Option<f64> {
+        if let Value::Number(number) = self { number.to_double() } else { None }
+    }
+
+    /// As compact JSON.
+    pub(crate) fn text(&self) -> String {
+        let mut text = String::new();
+        self.write(&mut text);
+        text
+    }
+
     pub(crate) fn is_container(&self) -> bool {
         matches!(self, Value::Array(_) | Value::Object(_))
     }
@@ -123,8 +139,8 @@ impl<'a> Reader<'a> {
         let Some(byte) = self.next_byte() else { return self.error() };
         match byte {
             b'{' | b'[' if depth == JSON_DEPTH_MAX => Err(Error::Depth),
-            b'{' => self.object(depth + 1),
-            b'[' => self.array(depth + 1),
+            b'{' => self.items(b'}', |reader| reader.field(depth + 1)).map(sorted).map(Value::Object),
+            b'[' => self.items(b']', |reader| reader.value(depth + 1)).map(Value::Array),
             b'"' => self.string().map(Value::String),
             b'-' | b'0'..=b'9' => self.number(),
             b't' => self.word("true", Value::Bool(true)),
@@ -142,50 +158,27 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    fn array(&mut self, depth: usize) -> Result<Value<'a>, Error> {
+    /// The elements of an array or the fields of an object, from the opening bracket to `end`.
+    fn items<T>(&mut self, end: u8, item: impl Fn(&mut Self) -> Result<T, Error>) -> Result<Vec<T>, Error> {
         self.at += 1;
-        let mut elements = Vec::new();
-        if self.next_byte() == Some(b']') {
-            self.at += 1;
-            return Ok(Value::Array(elements));
-        }
-        loop {
-            elements.push(self.value(depth)?);
-            self.next_byte();
-            if self.take(b']') {
-                return Ok(Value::Array(elements));
-            }
-            if !self.take(b',') {
+        let mut items = Vec::new();
+        while self.next_byte() != Some(end) {
+            if !items.is_empty() && !self.take(b',') {
                 return self.error();
             }
+            items.push(item(self)?);
         }
+        self.at += 1;
+        Ok(items)
     }
 
-    fn object(&mut self, depth: usize) -> Result<Value<'a>, Error> {
-        self.at += 1;
-        let mut fields = Vec::new();
-        if self.next_byte() == Some(b'}') {
-            self.at += 1;
-            return Ok(Value::Object(fields));
+    fn field(&mut self, depth: usize) -> Result<(Cow<'a, str>, Value<'a>), Error> {
+        if self.next_byte() != Some(b'"') {
+            return self.error();
         }
-        loop {
-            if self.next_byte() != Some(b'"') {
-                return self.error();
-            }
-            let name = self.string()?;
-            self.next_byte();
-            if !self.take(b':') {
-                return self.error();
-            }
-            fields.push((name, self.value(depth)?));
-            self.next_byte();
-            if self.take(b'}') {
-                return Ok(Value::Object(sorted(fields)));
-            }
-            if !self.take(b',') {
-                return self.error();
-            }
-        }
+        let name = self.string()?;
+        self.next_byte();
+        if self.take(b':') { Ok((name, self.value(depth)?)) } else { self.error() }
     }
 
     fn digits(&mut self) -> Result<(), Error> {
@@ -209,75 +202,22 @@ impl<'a> Reader<'a> {
             let _ = self.take(b'-') || self.take(b'+');
             self.digits()?;
         }
-        Ok(Value::Number(Number::new(&self.text[start..self.at])))
+        Ok(Value::Number(Number(&self.text[start..self.at])))
     }
 
     fn string(&mut self) -> Result<Cow<'a, str>, Error> {
-        self.at += 1;
-        let mut text = Cow::Borrowed("");
-        loop {
-            let rest = &self.text[self.at..];
-            let Some(length) = rest.bytes().position(|byte| byte == b'"' || byte == b'\\' || byte < b' ') else {
-                self.at = self.text.len();
-                return self.error();
-            };
-            if text.is_empty() && rest.as_bytes()[length] == b'"' {
-                self.at += length + 1;
-                return Ok(Cow::Borrowed(&rest[..length]));
-            }
-            text += &rest[..length];
-            self.at += length;
-            if self.take(b'"') {
-                return Ok(text);
-            }
-            if !self.take(b'\\') {
-                return self.error();
-            }
-            let escaped = self.escaped()?;
-            text.to_mut().push(escaped);
+        let rest = &self.text[self.at..];
+        let inner = &rest[1..];
+        let special = inner.bytes().position(|byte| byte == b'"' || byte == b'\\' || byte < b' ');
+        if let Some(length) = special.filter(|length| inner.as_bytes()[*length] == b'"') {
+            self.at += length + 2;
+            return Ok(Cow::Borrowed(&inner[..length]));
         }
-    }
-
-    fn escaped(&mut self) -> Result<char, Error> {
-        let Some(byte) = self.peek() else { return self.error() };
-        let escaped = match byte {
-            b'"' | b'\\' | b'/' => char::from(byte),
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
-            b'u' => {
-                self.at += 1;
-                return self.unicode();
-            }
-            _ => return self.error(),
-        };
-        self.at += 1;
-        Ok(escaped)
-    }
-
-    fn unicode(&mut self) -> Result<char, Error> {
-        let first = self.unit()?;
-        if !(0xd800..0xdc00).contains(&first) {
-            return char::from_u32(first).ok_or(Error::Syntax(self.at));
-        }
-        if !(self.take(b'\\') && self.take(b'u')) {
-            return self.error();
-        }
-        let second = self.unit()?;
-        if !(0xdc00..0xe000).contains(&second) {
-            return self.error();
-        }
-        char::from_u32(0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00)).ok_or(Error::Syntax(self.at))
-    }
-
-    /// Four hexadecimal digits.
-    fn unit(&mut self) -> Result<u32, Error> {
-        let digits = self.text.as_bytes().get(self.at..self.at + 4).ok_or(Error::Syntax(self.at))?;
-        let unit = digits.iter().try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)?));
-        self.at += 4;
-        unit.ok_or(Error::Syntax(self.at))
+        // It has an escape or an error. As a stream, `serde_json` stops at the closing quote.
+        let mut reader = serde_json::Deserializer::from_str(rest).into_iter::<String>();
+        let Some(Ok(text)) = reader.next() else { return self.error() };
+        self.at += reader.byte_offset();
+        Ok(Cow::Owned(text))
     }
 }
 
@@ -306,9 +246,7 @@ mod tests {
     use super::*;
 
     fn written(text: &str) -> Result<String, Error> {
-        let mut out = String::new();
-        read(text.as_bytes())?.write(&mut out);
-        Ok(out)
+        Ok(read(text.as_bytes())?.text())
     }
 
     #[test]

@@ -22,30 +22,27 @@ enum Result {
     Passed(String),
     /// Reported for information; does not fail the build.
     Skipped(String),
-    Failed {
-        message: String,
-        details: String,
-    },
+    /// With its message and details.
+    Failed(String, String),
 }
 
 /// Renders the test cases `verdict`, `conclusive` and `complete`, one for each class, and one for each of the first 50
 /// differing and noisy paths. A class or path fails only if it is a reason for the verdict. Ignored paths and warnings
 /// are skipped tests.
 pub fn junit(summary: &Summary, about: &About) -> String {
-    let mut cases = vec![verdict_case(summary), conclusive_case(summary), complete_case(about)];
+    // It fails `conclusive` even if another reason fails the verdict.
+    let doubt = summary.verdict.reasons.iter().find(|reason| reason.decision == Decision::Inconclusive);
+    let conclusive = comparison_case("conclusive", doubt.map(|reason| reason.message.clone()));
+    let mut cases = vec![verdict_case(summary), conclusive, comparison_case("complete", about.incomplete.clone())];
     cases.extend(Class::ALL.map(|class| class_case(summary, class)));
     cases.extend(summary.paths.iter().take(PATH_COUNT_MAX).map(|path| {
         let example = path.worst_example();
-        let mut details = format!(
-            "job {}\nold: {}\nnew: {}",
-            example.job,
-            value(example.old.as_deref()),
-            value(example.new.as_deref())
-        );
+        let [old, new] = [&example.old, &example.new].map(|text| value(text.as_deref()));
+        let mut details = format!("job {}\nold: {old}\nnew: {new}", example.job);
         details.extend(example.note.iter().map(|note| format!("\n{note}")));
         let message = format!("{} {}", counted(path.jobs, "job"), distance(&path.extremes)).trim_end().to_owned();
         let result = if has_reason(summary, ReasonKind::Changed) {
-            Result::Failed { message, details }
+            Result::Failed(message, details)
         } else {
             Result::Skipped(message)
         };
@@ -56,7 +53,7 @@ pub fn junit(summary: &Summary, about: &About) -> String {
         let result = match path.status {
             PathStatus::Pass => Result::Passed(message),
             PathStatus::Ignored | PathStatus::Scored => Result::Skipped(message),
-            _ => Result::Failed { message, details: String::new() },
+            _ => Result::Failed(message, String::new()),
         };
         Case { group: "noise", name: noisy_path_label(path, &summary.verdict.paths), result }
     }));
@@ -65,7 +62,7 @@ pub fn junit(summary: &Summary, about: &About) -> String {
             _ if step.diverged > 0
                 && [ReasonKind::Changed, ReasonKind::NewlyFailing].iter().any(|it| has_reason(summary, *it)) =>
             {
-                Result::Failed { message: step.text(), details: String::new() }
+                Result::Failed(step.text(), String::new())
             }
             0 => Result::Skipped(step.text()),
             _ => Result::Passed(step.text()),
@@ -98,26 +95,13 @@ fn verdict_case(summary @ Summary { verdict, score, .. }: &Summary) -> Case {
         _ if verdict.decision == Decision::Pass => Result::Passed(format!("{verdict}\n{details}")),
         // Fixed jobs need a review before a promotion, but do not break a build.
         [only] if only.kind == ReasonKind::NewlyFixed => Result::Skipped(verdict.to_string()),
-        _ => Result::Failed { message: verdict.to_string(), details },
+        _ => Result::Failed(verdict.to_string(), details),
     };
     Case { group: "comparison", name: "verdict".to_owned(), result }
 }
 
-/// Fails for any reason that leaves a comparison inconclusive, even if another reason fails the verdict.
-fn conclusive_case(summary: &Summary) -> Case {
-    let reason = summary.verdict.reasons.iter().find(|reason| reason.decision == Decision::Inconclusive);
-    comparison_case("conclusive", reason.map(|reason| reason.message.clone()))
-}
-
-fn complete_case(about: &About) -> Case {
-    comparison_case("complete", about.incomplete.clone())
-}
-
 fn comparison_case(name: &str, failure: Option<String>) -> Case {
-    let result = match failure {
-        Some(message) => Result::Failed { message, details: String::new() },
-        None => Result::Passed(String::new()),
-    };
+    let result = failure.map_or(Result::Passed(String::new()), |message| Result::Failed(message, String::new()));
     Case { group: "comparison", name: name.to_owned(), result }
 }
 
@@ -134,16 +118,14 @@ fn class_case(summary: &Summary, class: Class) -> Case {
             let details = example.failure.as_deref().or(example.path.as_deref()).unwrap_or_default();
             format!("job {} {details}", example.job).trim_end().to_owned()
         });
-        Result::Failed {
-            message: format!("{} of {}", count(number), counted(summary.counts.selected(), "job"))
-                + &format!(" ({})", share(number, &summary.counts)),
-            details: examples.collect::<Vec<_>>().join("\n"),
-        }
+        let all = counted(summary.counts.selected(), "job");
+        let message = format!("{} of {all} ({})", count(number), share(number, &summary.counts));
+        Result::Failed(message, examples.collect::<Vec<_>>().join("\n"))
     } else if class == Class::BothFailed && number > 0 {
         Result::Skipped(format!("{} failed in both versions", counted(number, "job")))
     } else if class == Class::OnlyNew && has_reason(summary, ReasonKind::OnlyNewFailing) {
         let failing = counted(summary.counts.only_new_failing, "job");
-        Result::Failed { message: format!("{failing} without an old result failed"), details: String::new() }
+        Result::Failed(format!("{failing} without an old result failed"), String::new())
     } else if matches!(class, Class::Changed | Class::NewlyFailing) && number > 0 {
         Result::Skipped(format!("{}; see the verdict", counted(number, "job")))
     } else {
@@ -153,7 +135,7 @@ fn class_case(summary: &Summary, class: Class) -> Case {
 }
 
 fn write_all(out: &mut String, cases: &[Case], about: &About) -> std::fmt::Result {
-    let failures = cases.iter().filter(|case| matches!(case.result, Result::Failed { .. })).count();
+    let failures = cases.iter().filter(|case| matches!(case.result, Result::Failed(..))).count();
     let skipped = cases.iter().filter(|case| matches!(case.result, Result::Skipped(_))).count();
     let numbers = format!("tests=\"{}\" failures=\"{failures}\" errors=\"0\"", cases.len());
     writeln!(out, "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites {numbers}>")?;
@@ -173,7 +155,7 @@ fn write_all(out: &mut String, cases: &[Case], about: &About) -> std::fmt::Resul
             Result::Passed(output) if output.is_empty() => writeln!(out, "/>")?,
             Result::Passed(output) => writeln!(out, "><system-out>{}</system-out></testcase>", lines(output))?,
             Result::Skipped(message) => writeln!(out, "><skipped message=\"{}\"/></testcase>", escaped(message))?,
-            Result::Failed { message, details } => {
+            Result::Failed(message, details) => {
                 // GitLab shows only the element's text.
                 let details = lines(format!("{message}\n{details}").trim_end());
                 let message = escaped(message);

@@ -69,6 +69,7 @@ mod record;
 mod rules;
 mod run_time;
 mod score;
+mod sections;
 mod similarity;
 mod store;
 mod summary;

@@ -2,9 +2,9 @@
 
 use std::fmt::Write;
 
-/// The original text of a JSON number.
+/// The original text of a valid JSON number.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Number<'a>(&'a str);
+pub(crate) struct Number<'a>(pub(crate) &'a str);
 
 /// The difference between two numbers.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -30,11 +30,6 @@ struct Decimal {
 }
 
 impl<'a> Number<'a> {
-    /// `text` must be a valid JSON number.
-    pub(crate) fn new(text: &'a str) -> Self {
-        Self(text)
-    }
-
     pub(crate) fn as_str(&self) -> &'a str {
         self.0
     }

@@ -40,9 +40,8 @@ impl Reordered {
             fields.sort_by_key(|field| position(field));
             fields
         });
-        let value = |(_, value): &&Field<'_>| if let Value::Number(it) = value { it.to_double() } else { None };
         let is_sorted = [&old, &new].map(|fields| {
-            let values = fields.iter().map(value);
+            let values = fields.iter().map(|(_, value)| value.to_double());
             [values.clone().rev().is_sorted(), values.is_sorted()]
         });
         let keys = old.iter().fold(0, |hash, (name, _)| xxh3_64_with_seed(name.as_bytes(), hash));

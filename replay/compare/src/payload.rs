@@ -15,7 +15,7 @@ use base64::{
 use crate::{
     ChangedCall, Job, Measure, Rules,
     differences::{Change, Differences, Kinds, Location},
-    excerpt::{excerpt, excerpts},
+    excerpt::{excerpt, excerpts, hexadecimal},
     json::{self, Value},
     limits::{EXCERPT_LENGTH_MAX, LENGTH_CHANGE_MAX, PATH_COUNT_MAX, TRIAL_DEPTH_MAX},
     noise::{Observations, Observer, Values},
@@ -30,6 +30,7 @@ use crate::{
 };
 
 /// The comparison of one job's results.
+#[derive(Default)]
 pub(crate) struct Compared {
     pub(crate) differences: Differences,
     /// The largest difference within a rule's limit, for each path that is not in `differences`.
@@ -55,24 +56,14 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], obser
     let new = payloads[1].outcome;
     let given = rules.of(&old.schema);
     let mut walk = Walk::new(given.unwrap_or(&NO_RULE), job, old.schema.as_str().into());
-    walk.is_confirmed = false;
     walk.observer = observer;
     walk.outcomes(payloads, given.is_some());
-    let has_unlisted_calls = walk.calls(rules, &old.calls, &new.calls);
-    for (location, _) in walk.found.iter() {
-        walk.tolerated.remove(&location.path);
+    walk.calls(rules, &old.calls, &new.calls);
+    let mut found = walk.found;
+    for (location, _) in found.differences.iter() {
+        found.tolerated.remove(&location.path);
     }
-    let observations = walk.observer.map(|observer| observer.observations).unwrap_or_default();
-    Compared {
-        observations,
-        differences: walk.found,
-        tolerated: walk.tolerated,
-        rescaled: walk.rescaled,
-        is_confirmed: walk.is_confirmed,
-        orders: walk.orders,
-        changed_calls: walk.changed_calls,
-        has_unlisted_calls,
-    }
+    Compared { observations: walk.observer.map(|observer| observer.observations).unwrap_or_default(), ..found }
 }
 
 /// An empty value in place of another one is a change of structure: noise in its content does not explain it.
@@ -95,15 +86,10 @@ struct Walk<'r, 'v> {
     steps: Vec<Step<'v>>,
     /// Nesting depth of trial comparisons, which match the elements of unordered arrays.
     trial_depth: usize,
-    found: Differences,
+    found: Compared,
     observer: Option<Observer<'r>>,
-    tolerated: BTreeMap<String, (Measure, f64)>,
     /// The steps and the value that were last added to `tolerated`.
     last_tolerated: (Vec<Step<'v>>, f64),
-    rescaled: Rescaled,
-    is_confirmed: bool,
-    orders: Vec<(String, Reordered)>,
-    changed_calls: Vec<ChangedCall>,
 }
 
 impl<'r, 'v> Walk<'r, 'v> {
@@ -115,14 +101,9 @@ impl<'r, 'v> Walk<'r, 'v> {
             prefix: String::new(),
             steps: Vec::new(),
             trial_depth: 0,
-            found: Differences::default(),
+            found: Compared::default(),
             observer: None,
-            tolerated: BTreeMap::new(),
             last_tolerated: (Vec::new(), 0.0),
-            rescaled: Rescaled::new(),
-            is_confirmed: true,
-            orders: Vec::new(),
-            changed_calls: Vec::new(),
         }
     }
 
@@ -137,8 +118,8 @@ impl<'r, 'v> Walk<'r, 'v> {
         let rule = self.rule;
         // A call without arguments says nothing about a result that is ignored.
         let has_content = self.prefix.is_empty() || !old.payload.is_empty();
-        self.is_confirmed |= has_content && old.payload == new.payload;
-        self.is_confirmed |= !old.artifacts.is_empty() && old.artifacts == new.artifacts;
+        self.found.is_confirmed |= has_content && old.payload == new.payload;
+        self.found.is_confirmed |= !old.artifacts.is_empty() && old.artifacts == new.artifacts;
         self.metadata(SCHEMA_PATH, rule.ignores_schema, &old.schema, &new.schema);
         self.artifacts(payloads);
         let layouts = old.layout.as_ref().zip(new.layout.as_ref());
@@ -163,40 +144,41 @@ impl<'r, 'v> Walk<'r, 'v> {
             return;
         }
         self.last_tolerated = (self.steps.clone(), value);
-        let largest = self.tolerated.entry(self.path()).or_insert((measure, value));
+        let largest = self.found.tolerated.entry(self.path()).or_insert((measure, value));
         if (measure, value) > *largest {
             *largest = (measure, value);
         }
-        if self.tolerated.len() > PATH_COUNT_MAX {
-            self.tolerated.pop_last();
+        if self.found.tolerated.len() > PATH_COUNT_MAX {
+            self.found.tolerated.pop_last();
         }
     }
 
     /// Records a difference at the current path. One that breaks a rule is never noise.
-    fn add(&mut self, mut change: Change, values: Values<'_>, example: impl FnOnce() -> Example) {
+    fn add(&mut self, mut change: Change, values: Values<'_>, example: impl FnOnce(Job) -> Example) {
         if self.rule.is_exact {
             change.kinds.0 |= Kinds::OVER_LIMIT.0;
         }
         let observer = self.observer.as_mut().filter(|_| !change.is_over_limit());
         let key = observer.map(|observer| observer.add(&self.steps, values, change.extremes.absolute_max));
-        self.found.add(Location::new(&self.prefix, &self.steps, &self.schema), change, key, example);
+        self.found
+            .differences
+            .add(Location::new(&self.prefix, &self.steps, &self.schema), change, key, || example(self.job));
     }
 
     /// Records that the values at the current path are equal.
     fn confirm(&mut self) {
-        self.is_confirmed = self.is_confirmed || !self.rule.ignores(&self.steps);
+        self.found.is_confirmed = self.found.is_confirmed || !self.rule.ignores(&self.steps);
     }
 
     /// Compares a property of the results that is not in their payloads.
     fn metadata(&mut self, path: &str, is_ignored: bool, old: &str, new: &str) {
         if old != new && !is_ignored {
-            let job = self.job;
             let kinds = kind_of_change(old.as_bytes(), new.as_bytes());
             let kinds = if self.rule.is_exact { Kinds(kinds.0 | Kinds::OVER_LIMIT.0) } else { kinds };
             let observer = self.observer.as_mut().filter(|_| !self.rule.is_exact);
             let key = observer.map(|observer| observer.add_metadata(path, old, new));
             let location = Location::metadata(&path::below(&self.prefix, path), &self.schema);
-            self.found.add(location, kinds.into(), key, || example(job, old, new, None));
+            self.found.differences.add(location, kinds.into(), key, || example(self.job, old, new, None));
         }
     }
 
@@ -210,7 +192,6 @@ impl<'r, 'v> Walk<'r, 'v> {
         let (kinds, problem) = match (old.array(), new.array()) {
             _ if self.rule.is_exact => (value, None),
             (Some(Ok(old)), Some(Ok(new))) => {
-                let job = self.job;
                 let old = old.view();
                 let new = new.view();
                 if let Some(new) = new.shaped_like(old) {
@@ -218,8 +199,9 @@ impl<'r, 'v> Walk<'r, 'v> {
                 }
                 let note = format!("arrays of {} and {} elements", old.element_count(), new.element_count());
                 let values = Values::Bytes(old_bytes, new_bytes);
-                return self
-                    .add(Kinds::STRUCTURE.into(), values, || example(job, &old.excerpt(), &new.excerpt(), Some(note)));
+                return self.add(Kinds::STRUCTURE.into(), values, |job| {
+                    example(job, &old.excerpt(), &new.excerpt(), Some(note))
+                });
             }
             (Some(Err(error)), _) => (value, Some(format!("the old payload {error}"))),
             (_, Some(Err(error))) => (value, Some(format!("the new payload {error}"))),
@@ -232,14 +214,9 @@ impl<'r, 'v> Walk<'r, 'v> {
                 }
                 // Report a parse error only if the payload was expected to be JSON.
                 let problem = |name, payload: &Parsed<'_>| {
-                    let expects_json =
-                        has_rule || matches!(payload.outcome.payload.trim_ascii_start(), [b'{' | b'[', ..]);
-                    payload
-                        .json()
-                        .as_ref()
-                        .err()
-                        .filter(|_| expects_json)
-                        .map(|error| format!("the {name} payload {error}"))
+                    let error = payload.json().as_ref().err()?;
+                    let looks_like_json = matches!(payload.outcome.payload.trim_ascii_start(), [b'{' | b'[', ..]);
+                    (has_rule || looks_like_json).then(|| format!("the {name} payload {error}"))
                 };
                 let is_container = |payload: &Parsed<'_>| payload.json().as_ref().is_ok_and(Value::is_container);
                 let kinds = if is_container(old) == is_container(new) { value } else { Kinds::STRUCTURE };
@@ -253,43 +230,38 @@ impl<'r, 'v> Walk<'r, 'v> {
 
     /// Records a difference between two payloads that are compared as bytes.
     fn bytes(&mut self, old: &[u8], new: &[u8], kinds: Kinds, note: Option<String>) {
-        let job = self.job;
         let values = if kinds == kind_of_change(old, new) { Values::Bytes(old, new) } else { Values::Formats };
-        self.add(kinds.into(), values, || match (std::str::from_utf8(old), std::str::from_utf8(new)) {
+        self.add(kinds.into(), values, |job| match (std::str::from_utf8(old), std::str::from_utf8(new)) {
             (Ok(old), Ok(new)) => example(job, old, new, note),
             _ => {
                 let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
                 let position = format!("in hexadecimal from byte {start}");
                 let note = note.map_or_else(|| position.clone(), |note| format!("{note}; {position}"));
-                let [old, new] = [old, new].map(|bytes| Some(hexadecimal(&bytes[start..])));
+                let [old, new] = [old, new].map(|bytes| Some(hexadecimal(&bytes[start..], 32)));
                 Example { job, old, new, note: Some(note) }
             }
         });
     }
 
     fn bytes_by_bits(&mut self, old: &[u8], new: &[u8], max: f64) {
-        let rate = bit_error_rate(old, new);
-        if rate > max {
-            let extremes = Extremes { bit_error_rate_max: Some(rate), ..Default::default() };
-            let size = |bytes: &[u8]| Some(format!("{} bytes", bytes.len()));
-            let note = Some(format!("bit-error rate {rate:.6}, the maximum is {max}"));
-            let job = self.job;
-            self.add(Change::over_limit(extremes), Values::Bytes(old, new), || Example {
-                job,
-                old: size(old),
-                new: size(new),
-                note,
-            });
-        } else {
-            self.tolerate_bits(rate, max);
+        if let Some((change, note)) = self.check_bits(old, new, max) {
+            let sizes = [old, new].map(|bytes| format!("{} bytes", bytes.len()));
+            self.add(change, Values::Bytes(old, new), |job| example(job, &sizes[0], &sizes[1], Some(note)));
         }
     }
 
-    fn tolerate_bits(&mut self, rate: f64, max: f64) {
+    /// The difference and its note, if the bit-error rate is too high.
+    fn check_bits(&mut self, old: &[u8], new: &[u8], max: f64) -> Option<(Change, String)> {
+        let rate = bit_error_rate(old, new);
+        if rate > max {
+            let change = Change::over_limit(Extremes { bit_error_rate_max: Some(rate), ..Default::default() });
+            return Some((change, format!("bit-error rate {rate:.6}, the maximum is {max}")));
+        }
         self.tolerate(Measure::BitErrorRate, rate);
         if max < 1.0 {
             self.confirm();
         }
+        None
     }
 
     /// Records a difference at the current path. At least one value must be present.
@@ -303,19 +275,10 @@ impl<'r, 'v> Walk<'r, 'v> {
         if self.rule.ignores(&self.steps) {
             return;
         }
-        let job = self.job;
-        self.add(change, Values::Json(old, new), || {
-            let [old, new] = [old, new].map(|value| {
-                let mut text = String::new();
-                value.map(|value| value.write(&mut text)).map(|()| text)
-            });
-            match (old, new) {
-                (Some(old), Some(new)) if old.len().max(new.len()) > EXCERPT_LENGTH_MAX => {
-                    example(job, &old, &new, note)
-                }
-                (old @ Some(_), new @ Some(_)) => Example { job, old, new, note },
-                (old, new) => Example { job, old: old.as_deref().map(excerpt), new: new.as_deref().map(excerpt), note },
-            }
+        self.add(change, Values::Json(old, new), |job| match (old.map(Value::text), new.map(Value::text)) {
+            (Some(old), Some(new)) if old.len().max(new.len()) > EXCERPT_LENGTH_MAX => example(job, &old, &new, note),
+            (old @ Some(_), new @ Some(_)) => Example { job, old, new, note },
+            (old, new) => Example { job, old: old.as_deref().map(excerpt), new: new.as_deref().map(excerpt), note },
         });
     }
 
@@ -397,17 +360,8 @@ impl<'r, 'v> Walk<'r, 'v> {
         let [Some(one), Some(other)] = texts.map(decoded) else {
             return self.mismatch(Some(old), Some(new), Some("at least one value is not base64".to_owned()));
         };
-        let rate = bit_error_rate(&one, &other);
-        if rate > max {
-            let change = Change::over_limit(Extremes { bit_error_rate_max: Some(rate), ..Default::default() });
-            self.add_difference(
-                Some(old),
-                Some(new),
-                change,
-                Some(format!("bit-error rate {rate:.6}, the maximum is {max}")),
-            );
-        } else {
-            self.tolerate_bits(rate, max);
+        if let Some((change, note)) = self.check_bits(&one, &other, max) {
+            self.add_difference(Some(old), Some(new), change, Some(note));
         }
     }
 
@@ -438,7 +392,7 @@ impl<'r, 'v> Walk<'r, 'v> {
         if (lengths[1] - lengths[0]).abs() > LENGTH_CHANGE_MAX * lengths[0]
             && let Some((entry, _)) = self.rule.first(Setting::is_cosine, &self.steps)
         {
-            self.rescaled.entry(entry).or_insert(lengths);
+            self.found.rescaled.entry(entry).or_insert(lengths);
         }
         if min > -1.0 {
             self.confirm();
@@ -450,7 +404,7 @@ impl<'r, 'v> Walk<'r, 'v> {
         if let Some(reordered) = Reordered::of(old_fields, new_fields)
             && self.rule.reordering(&self.steps).is_none()
         {
-            self.orders.push((self.path(), reordered));
+            self.found.orders.push((self.path(), reordered));
         }
         let order = |old: &&Field<'_>, new: &&Field<'_>| json::compare_names(&old.0, &new.0);
         for (old, new) in merge_join(old_fields.iter(), new_fields.iter(), order) {
@@ -514,7 +468,7 @@ impl<'r, 'v> Walk<'r, 'v> {
             false => compare_sort_keys(&old.0, &new.0),
         });
         let unmatched: Vec<_> = pairs.filter(|(old, new)| old.is_none() || new.is_none()).collect();
-        self.is_confirmed |= has_values && unmatched.iter().filter(|(old, _)| old.is_some()).count() < old_count;
+        self.found.is_confirmed |= has_values && unmatched.iter().filter(|(old, _)| old.is_some()).count() < old_count;
         let mut old = unmatched.iter().filter_map(|(old, _)| Some(old.as_ref()?.1));
         let mut new = unmatched.iter().filter_map(|(_, new)| Some(new.as_ref()?.1));
         loop {
@@ -550,16 +504,17 @@ impl<'r, 'v> Walk<'r, 'v> {
         let steps = self.steps.clone();
         let trial_depth = self.trial_depth + 1;
         let mut walk = Walk { steps, trial_depth, ..Walk::new(self.rule, self.job, self.schema.clone()) };
+        // A trial confirms nothing, so it need not look up rules for equal values.
+        walk.found.is_confirmed = true;
         walk.values(old, new);
-        Some(walk.found)
+        Some(walk.found.differences)
     }
 
     /// Equal elements have the same sort key, and numbers sort numerically.
     fn sort_key(&self, element: &'v Value<'v>) -> SortKey {
         let mut text = String::new();
         write_canonical(element, &mut self.steps.clone(), self.rule, &mut text);
-        let number = if let Value::Number(number) = element { number.to_double() } else { None };
-        (number.unwrap_or(f64::INFINITY), text)
+        (element.to_double().unwrap_or(f64::INFINITY), text)
     }
 }
 
@@ -591,11 +546,7 @@ pub(crate) fn merge_join<T>(
 }
 
 pub(crate) fn key(element: &Value<'_>, names: &[String]) -> Option<String> {
-    let value = names.iter().try_fold(element, |value, name| {
-        let Value::Object(fields) = value else { return None };
-        let index = fields.binary_search_by(|field| (*field.0).cmp(name)).ok()?;
-        Some(&fields[index].1)
-    })?;
+    let value = names.iter().try_fold(element, |value, name| value.field(name))?;
     let mut text = String::new();
     write_canonical(value, &mut Vec::new(), &NO_RULE, &mut text);
     Some(text)
@@ -645,11 +596,7 @@ fn write_canonical<'v>(value: &'v Value<'v>, steps: &mut Vec<Step<'v>>, rule: &R
 
 pub(crate) fn vector(value: &Value<'_>) -> Option<Vec<f64>> {
     let Value::Array(elements) = value else { return None };
-    let numbers = elements.iter().map(|element| match element {
-        Value::Number(number) => number.to_double(),
-        _ => None,
-    });
-    numbers.collect()
+    elements.iter().map(Value::to_double).collect()
 }
 
 /// Decodes standard or URL-safe base64, with or without padding.
@@ -657,10 +604,4 @@ pub(crate) fn decoded(text: &str) -> Option<Vec<u8>> {
     let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
     let decode = |alphabet| GeneralPurpose::new(alphabet, config).decode(text).ok();
     decode(&STANDARD).or_else(|| decode(&URL_SAFE))
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    const SHOWN_SIZE: usize = 32;
-    let shown: Vec<_> = bytes.iter().take(SHOWN_SIZE).map(|byte| format!("{byte:02x}")).collect();
-    shown.join(" ") + if bytes.len() > SHOWN_SIZE { " …" } else { "" }
 }

@@ -19,7 +19,7 @@ pub(crate) const SHAPE_PATH: &str = "(shape)";
 pub struct Rules(Vec<Rule>);
 
 /// The settings for results whose schema matches.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Rule {
     /// `*` is a wildcard.
     pub(crate) schema: String,
@@ -93,7 +93,7 @@ impl Rules {
 
     /// The index of the first rule that matches `schema`.
     pub(crate) fn position(&self, schema: &str) -> Option<usize> {
-        self.0.iter().position(|rule| rule.matches_schema(schema))
+        self.0.iter().position(|rule| matches_schema(&rule.schema, schema))
     }
 
     /// The first rule that matches `schema`.
@@ -103,10 +103,6 @@ impl Rules {
 }
 
 impl Rule {
-    pub(crate) fn matches_schema(&self, schema: &str) -> bool {
-        matches_schema(&self.schema, schema)
-    }
-
     /// The first entry of a kind that matches the path, with its index.
     pub(crate) fn first(&self, kind: fn(&Setting) -> bool, steps: &[Step<'_>]) -> Option<(usize, &Entry)> {
         self.entries.iter().enumerate().find(|(_, entry)| kind(&entry.setting) && entry.pattern.matches(steps))
@@ -232,7 +228,7 @@ impl Tolerance {
 }
 
 /// Matches `schema` against a pattern in which `*` is any sequence of characters.
-fn matches_schema(pattern: &str, schema: &str) -> bool {
+pub(crate) fn matches_schema(pattern: &str, schema: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == schema };
     let Some(mut schema) = schema.strip_prefix(start) else { return false };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));

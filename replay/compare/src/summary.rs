@@ -142,21 +142,17 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub fn of(&self, class: Class) -> u64 {
-        match class {
-            Class::Equal => self.equal,
-            Class::BothFailed => self.both_failed,
-            Class::Changed => self.changed,
-            Class::NewlyFailing => self.newly_failing,
-            Class::NewlyFixed => self.newly_fixed,
-            Class::Missing => self.missing,
-            Class::OnlyNew => self.only_new,
-        }
+    pub fn of(mut self, class: Class) -> u64 {
+        *self.of_mut(class)
     }
 
     pub(crate) fn add(&mut self, class: Class) {
         self.jobs += 1;
-        *match class {
+        *self.of_mut(class) += 1;
+    }
+
+    fn of_mut(&mut self, class: Class) -> &mut u64 {
+        match class {
             Class::Equal => &mut self.equal,
             Class::BothFailed => &mut self.both_failed,
             Class::Changed => &mut self.changed,
@@ -164,7 +160,7 @@ impl Counts {
             Class::NewlyFixed => &mut self.newly_fixed,
             Class::Missing => &mut self.missing,
             Class::OnlyNew => &mut self.only_new,
-        } += 1;
+        }
     }
 
     /// All jobs, including the skipped, unreadable and unjudged ones.
@@ -175,11 +171,6 @@ impl Counts {
     /// Jobs that succeeded in both versions.
     pub fn both_succeeded(&self) -> u64 {
         self.equal + self.changed
-    }
-
-    /// Jobs whose outcome differs between the versions.
-    pub fn differing(&self) -> u64 {
-        self.changed + self.newly_failing + self.newly_fixed + self.missing
     }
 
     /// Why these counts cannot show that the new version works, even if nothing differs.

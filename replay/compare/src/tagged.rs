@@ -40,8 +40,7 @@ pub(crate) fn wraps_list(steps: &[Step<'_>], fields: &[Field<'_>]) -> bool {
 
 /// The name of a DataFrame's column in its plain path.
 pub(crate) fn column_name<'v>(column: &'v Value<'_>) -> Option<&'v str> {
-    let Value::Object(fields) = column else { return None };
-    match &fields.iter().find(|(name, _)| name == "name")?.1 {
+    match column.field("name")? {
         // A rule that ignores the frame's index must not ignore this column too.
         Value::String(name) if name == "index" => Some("$index"),
         Value::String(name) => Some(name),

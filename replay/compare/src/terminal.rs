@@ -239,7 +239,7 @@ pub(crate) fn truncate(text: &str, width: usize) -> String {
 }
 
 /// Truncates or pads to exactly `width` columns.
-fn pad(text: &str, width: usize) -> String {
+pub(crate) fn pad(text: &str, width: usize) -> String {
     let text = truncate(text, width);
     let missing = width.saturating_sub(text.width());
     text + &" ".repeat(missing)

@@ -39,7 +39,7 @@ impl Measure {
 pub(crate) type Size = (Measure, Option<f64>);
 
 /// One job and its largest difference. For an equal job, that is the largest one that a rule or noise allows.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct JobDifference {
     pub job: Job,
     /// `TOPIC/PARTITION/OFFSET`. Set by the caller, who knows the topic.
@@ -77,26 +77,7 @@ pub struct JobDifference {
 
 impl JobDifference {
     pub(crate) fn new(job: Job, kind: Class) -> Self {
-        Self {
-            job,
-            reference: None,
-            id: None,
-            input: None,
-            kind,
-            schema: None,
-            path: None,
-            measure: None,
-            value: None,
-            old: None,
-            new: None,
-            note: None,
-            failure: None,
-            changed_paths: 0,
-            old_score: None,
-            new_score: None,
-            diverged_at: None,
-            calls: Vec::new(),
-        }
+        Self { job, kind, ..Self::default() }
     }
 
     /// Stores an excerpt of the job's payload. Only `payload` and `layout` of `input` are used.

@@ -228,11 +228,7 @@ fn measure(values: Values<'_>, distance: Option<f64>, is_member: bool) -> (Aspec
             of_texts(old.as_bytes(), new.as_bytes(), false)
         }
         Values::Json(old, new) => {
-            let [old, new] = [old, new].map(|value| {
-                let mut text = String::new();
-                value.inspect(|value| value.write(&mut text));
-                text
-            });
+            let [old, new] = [old, new].map(|value| value.map(Value::text).unwrap_or_default());
             (Aspect::Label, Deviation::of_labels(old.as_bytes(), new.as_bytes()))
         }
         Values::Numbers(old, new) => match (old.is_finite(), new.is_finite()) {

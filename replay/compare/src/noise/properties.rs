@@ -44,13 +44,9 @@ pub(super) fn of_list(mut list: Vec<f64>, is_ordered: bool) -> u64 {
 
 /// An element of a list, or its field `name`, as a number. A string becomes a hash.
 pub(super) fn item(element: &Value<'_>, name: Option<&str>) -> Option<f64> {
-    match (element, name) {
-        (Value::Object(fields), Some(name)) => {
-            item(&fields[fields.binary_search_by(|field| (*field.0).cmp(name)).ok()?].1, None)
-        }
-        (Value::Number(number), None) => number.to_double(),
-        (Value::String(text), None) => Some((label(text.as_bytes()) >> 11) as f64),
-        _ => None,
+    match name.map_or(Some(element), |name| element.field(name))? {
+        Value::String(text) => Some((label(text.as_bytes()) >> 11) as f64),
+        other => other.to_double(),
     }
 }
 

@@ -24,8 +24,7 @@ impl Walk<'_, '_> {
         if let Some(min) = self.rule.cosine(&self.steps).filter(|_| old.is_vector() && new.is_vector()) {
             let [one, other] = [old, new].map(|view| view.elements().flat_map(Element::parts));
             if let Some((change, note)) = self.check_cosine(one, other, min) {
-                let job = self.job;
-                self.add(change, Values::Bytes(old.bytes, new.bytes), || {
+                self.add(change, Values::Bytes(old.bytes, new.bytes), |job| {
                     example(job, &old.excerpt(), &new.excerpt(), Some(note))
                 });
             }
@@ -56,8 +55,7 @@ impl Walk<'_, '_> {
         }
         // A number that becomes NaN or infinite is not a small deviation.
         let change = distance.map_or(Kinds::STRUCTURE.into(), |distance| Change::of_numbers(distance, tolerance));
-        let job = self.job;
         let [one, other] = [old, new].map(|element| element.parts().iter().sum());
-        self.add(change, Values::Numbers(one, other), || example(job, &old.to_string(), &new.to_string(), None));
+        self.add(change, Values::Numbers(one, other), |job| example(job, &old.to_string(), &new.to_string(), None));
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::mem::take;
 
-use super::Walk;
+use super::{Compared, Walk};
 use crate::{
     Call, Calls, ChangedCall, Rules,
     calls::{DIGEST_PATH, EXTRA_PATH, MISSING_PATH, prefix, schema},
@@ -24,31 +24,28 @@ const TIME_TOLERANCE_MS: u64 = 10_000;
 type Pair<'a> = (Option<&'a Call>, Option<&'a Call>);
 
 impl<'r> Walk<'r, '_> {
-    /// Returns whether it has passed over a recorded call, because the new run may make that without listing it.
-    pub(super) fn calls(&mut self, rules: &'r Rules, old: &Calls, new: &Calls) -> bool {
+    pub(super) fn calls(&mut self, rules: &'r Rules, old: &Calls, new: &Calls) {
         let mut by_target = BTreeMap::<&str, [Vec<&Call>; 2]>::new();
         for (side, calls) in [old, new].into_iter().enumerate() {
             calls.made.iter().for_each(|call| by_target.entry(&call.target).or_default()[side].push(call));
         }
         let is_unlisted = |call: &Call| new.may_skip(call);
-        let mut has_unlisted = false;
         for (target, [old, new]) in by_target {
             let rule = rules.of(&schema(target));
             if rule.is_some_and(|rule| rule.ignores(&[])) {
                 continue;
             }
             for pair in self.pairs(rule, &old, &new) {
-                let add_count = self.found.add_count;
+                let add_count = self.found.differences.add_count;
                 match pair {
-                    (Some(call), None) if is_unlisted(call) => has_unlisted = true,
+                    (Some(call), None) if is_unlisted(call) => self.found.has_unlisted_calls = true,
                     pair => self.call(rule, target, pair),
                 }
-                if self.found.add_count > add_count && self.changed_calls.len() < CALL_COUNT_MAX {
-                    self.changed_calls.push(ChangedCall::new(target, pair));
+                if self.found.differences.add_count > add_count && self.found.changed_calls.len() < CALL_COUNT_MAX {
+                    self.found.changed_calls.push(ChangedCall::new(target, pair));
                 }
             }
         }
-        has_unlisted
     }
 
     /// Identical calls first, so that their order does not matter.
@@ -94,7 +91,7 @@ impl<'r> Walk<'r, '_> {
         pairs.sort_by_cached_key(|&(one, other)| {
             let mut trial = Walk::new(&NO_RULE, self.job, self.schema.clone());
             trial.call(rule, "", (old[one], new[other]));
-            (trial.found.iter().count(), one.abs_diff(other))
+            (trial.found.differences.iter().count(), one.abs_diff(other))
         });
         pairs
     }
@@ -105,13 +102,12 @@ impl<'r> Walk<'r, '_> {
         let arguments = both.map(|(old, new)| Parsed::pair(&old.arguments, &new.arguments));
         let texts = both.and_then(|(old, new)| differing_options(old, new));
         let options = texts.as_ref().map(|texts| texts.each_ref().map(|text| json::read(text.as_bytes())));
+        // Its entries are those of the rule for the results.
+        let rescaled = take(&mut self.found.rescaled);
         let mut walk = Walk {
             prefix: prefix(target),
             found: take(&mut self.found),
             observer: self.observer.take(),
-            tolerated: take(&mut self.tolerated),
-            orders: take(&mut self.orders),
-            is_confirmed: self.is_confirmed,
             ..Walk::new(rule.unwrap_or(&NO_RULE), self.job, self.schema.clone())
         };
         walk.observer.iter_mut().for_each(|observer| observer.enter_call(&walk.prefix));
@@ -128,15 +124,12 @@ impl<'r> Walk<'r, '_> {
         if let Some([Ok(old), Ok(new)]) = &options {
             walk.steps = vec![Step::Field(OPTIONS_FIELD)];
             // Equal options do not make up for arguments that a rule ignores.
-            let is_confirmed = walk.is_confirmed;
+            let is_confirmed = walk.found.is_confirmed;
             walk.values(old, new);
-            walk.is_confirmed = is_confirmed;
+            walk.found.is_confirmed = is_confirmed;
         }
-        self.found = walk.found;
+        self.found = Compared { rescaled, ..walk.found };
         self.observer = walk.observer;
-        self.tolerated = walk.tolerated;
-        self.orders = walk.orders;
-        self.is_confirmed = walk.is_confirmed;
     }
 
     fn unpaired(&mut self, (old, new): Pair<'_>) {
@@ -146,7 +139,7 @@ impl<'r> Walk<'r, '_> {
         let location = Location::metadata(&path::below(&self.prefix, path), &self.schema);
         let job = self.job;
         let example = || Example { job, old: old.map(Call::excerpt), new: new.map(Call::excerpt), note: None };
-        self.found.add(location, Kinds::STRUCTURE.into(), key, example);
+        self.found.differences.add(location, Kinds::STRUCTURE.into(), key, example);
     }
 }
 

@@ -66,27 +66,19 @@ pub(super) fn parse(text: &str, file: &str, keys: &'static [&'static str]) -> Re
 const RULE_KEYS: [&str; 8] = ["schema", "exact", "ignore", "unordered", "by_key", "tolerance", "cosine", "bits"];
 
 fn rule(table: &Table<'_>) -> Result<Rule, RulesError> {
-    let Some(schema) = table.text("schema")? else {
-        return Err(table.error("schema", "missing; use \"*\" to match every schema"));
-    };
-    let is_exact = match table.get("exact").map(|value| (value, value.get_ref().as_bool())) {
-        None => false,
-        Some((_, Some(is_exact))) => is_exact,
-        Some(_) => return Err(table.error("exact", "expected true or false")),
-    };
+    let schema = table.text("schema", "use \"*\" to match every schema")?;
+    let is_exact = table.get("exact").map_or(Some(false), |value| value.get_ref().as_bool());
+    let is_exact = is_exact.ok_or_else(|| table.error("exact", "expected true or false"))?;
     if let (true, Some(key)) = (is_exact, RULE_KEYS[2..].iter().find(|key| table.get(key).is_some())) {
         return Err(table.error(key, "cannot be combined with `exact = true`"));
     }
-    let mut ignores_schema = false;
-    let mut ignores_dtype = false;
-    let mut ignores_shape = false;
-    let mut entries = Vec::new();
-    let mut add = |pattern, setting| entries.push(Entry { pattern, setting });
+    let mut rule = Rule { schema: schema.to_owned(), is_exact, ..Rule::default() };
+    let mut add = |pattern, setting| rule.entries.push(Entry { pattern, setting });
     for (at, path) in table.texts("ignore")? {
         match path {
-            SCHEMA_PATH => ignores_schema = true,
-            DTYPE_PATH => ignores_dtype = true,
-            SHAPE_PATH => ignores_shape = true,
+            SCHEMA_PATH => rule.ignores_schema = true,
+            DTYPE_PATH => rule.ignores_dtype = true,
+            SHAPE_PATH => rule.ignores_shape = true,
             ARTIFACTS_PATH => add(Pattern::root(), Setting::IgnoreArtifacts),
             path => add(table.pattern("ignore", at, path)?, Setting::Ignore),
         }
@@ -96,9 +88,7 @@ fn rule(table: &Table<'_>) -> Result<Rule, RulesError> {
     }
     for entry in table.tables("by_key", &["path", "key"])? {
         let path = entry.path()?;
-        let Some(key) = entry.text("key")? else {
-            return Err(entry.error("key", "missing; name the field that identifies an element"));
-        };
+        let key = entry.text("key", "name the field that identifies an element")?;
         let names = Pattern::parse(key).map_err(|problem| entry.error("key", problem))?.names();
         let names = names.ok_or_else(|| entry.error("key", "expected one field of an element, such as id or a.id"))?;
         add(path, Setting::Keyed(names));
@@ -114,7 +104,7 @@ fn rule(table: &Table<'_>) -> Result<Rule, RulesError> {
             add(entry.path()?, setting(number));
         }
     }
-    Ok(Rule { schema: schema.to_owned(), is_exact, ignores_schema, ignores_dtype, ignores_shape, entries })
+    Ok(rule)
 }
 
 fn tolerance(entry: &Table<'_>) -> Result<(Pattern, Tolerance), RulesError> {
@@ -162,9 +152,10 @@ impl<'a> Table<'a> {
         self.source.error(at, &format!("{}{key}", self.name), problem)
     }
 
-    fn text(&self, key: &str) -> Result<Option<&'a str>, RulesError> {
-        let Some(value) = self.get(key) else { return Ok(None) };
-        value.get_ref().as_str().map(Some).ok_or_else(|| self.error(key, "expected a string"))
+    /// A required string. `hint` says what to write if it is missing.
+    fn text(&self, key: &str, hint: &str) -> Result<&'a str, RulesError> {
+        let value = self.get(key).ok_or_else(|| self.error(key, format!("missing; {hint}")))?;
+        value.get_ref().as_str().ok_or_else(|| self.error(key, "expected a string"))
     }
 
     fn elements(&self, key: &str, example: &str) -> Result<&'a [Value<'a>], RulesError> {
@@ -189,13 +180,8 @@ impl<'a> Table<'a> {
         let example = format!("[[{name}]]");
         let tables = self.elements(key, &example)?.iter().map(|value| {
             let at = value.span().start;
-            let Some(fields) = value.get_ref().as_table() else {
-                return Err(self.source.error(
-                    at,
-                    &name,
-                    format!("expected a table with the keys {}", known.join(", ")),
-                ));
-            };
+            let problem = || format!("expected a table with the keys {}", known.join(", "));
+            let fields = value.get_ref().as_table().ok_or_else(|| self.source.error(at, &name, problem()))?;
             Table::new(self.source, &format!("{name}."), at, fields, known)
         });
         tables.collect()
@@ -207,9 +193,7 @@ impl<'a> Table<'a> {
     }
 
     fn path(&self) -> Result<Pattern, RulesError> {
-        let Some(path) = self.text("path")? else {
-            return Err(self.error("path", "missing; use \"$\" for the whole payload"));
-        };
+        let path = self.text("path", "use \"$\" for the whole payload")?;
         self.pattern("path", self.get("path").map_or(self.at, |value| value.span().start), path)
     }
 

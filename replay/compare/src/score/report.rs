@@ -1,14 +1,11 @@
 //! The score's section of each report.
 
-use unicode_width::UnicodeWidthStr;
-
 use super::{Estimate, Loss, Score};
 use crate::{
     display::{count, counted, number, printable},
     excerpt::excerpts_within,
-    markdown::code,
-    markup::escaped,
-    terminal::{truncate, wrapped},
+    markup::Markup,
+    terminal::{pad, truncate, wrapped},
 };
 
 const GROUP_COUNT_MAX: usize = 20;
@@ -19,9 +16,8 @@ const LOSS_COLUMNS: [&str; 5] = ["worst losses", "score", "input", "old", "new"]
 pub(crate) fn terminal(score: &Score) -> Vec<String> {
     let mut lines = vec![format!("score {}", score.settings.scorer)];
     for [name, jobs, old, new, difference, interval] in means(score, TERMINAL_GROUP_COUNT_MAX) {
-        let name = truncate(&printable(&name), 32);
-        let padding = " ".repeat(32_usize.saturating_sub(name.width()));
-        lines.push(format!("  {name}{padding} {jobs:>9} {old:>9} {new:>9} {difference:>10}  {interval}"));
+        let name = pad(&printable(&name), 32);
+        lines.push(format!("  {name} {jobs:>9} {old:>9} {new:>9} {difference:>10}  {interval}"));
     }
     lines.extend(wrapped(&counts(score)));
     lines.extend(score.errors.iter().take(1).flat_map(|error| wrapped(&format!("unjudged {error}"))));
@@ -33,43 +29,18 @@ pub(crate) fn terminal(score: &Score) -> Vec<String> {
     lines.iter().map(|line| truncate(&printable(line), 100)).collect()
 }
 
-pub(crate) fn markdown(score: &Score) -> String {
-    let mut out = format!("\n### Score\n\n{}: {}.\n", code(&score.settings.scorer), counts(score));
-    out.extend(score.errors.iter().take(1).map(|error| format!("\n**Unjudged:** {}\n", code(error))));
-    for (index, [name, figures @ ..]) in means(score, GROUP_COUNT_MAX).into_iter().enumerate() {
-        let row = format!("| {} | {} |\n", code(&name), figures.join(" | "));
-        out += &if index == 0 { format!("\n{row}|---|--:|--:|--:|--:|---|\n") } else { row };
+pub(crate) fn section(markup: Markup, score: &Score) -> String {
+    let (error_count_max, width_max) = if markup == Markup::Markdown { (1, 100) } else { (usize::MAX, usize::MAX) };
+    let mut out = markup.heading("Score");
+    out += &markup.paragraph(&format!("{}: {}.", markup.code(&score.settings.scorer), counts(score)));
+    out.extend(score.errors.iter().take(error_count_max).map(|error| markup.note("Unjudged", error)));
+    let mut means = means(score, GROUP_COUNT_MAX);
+    means.iter_mut().for_each(|[name, ..]| *name = markup.sentence(name));
+    if let Some((header, rows)) = means.split_first() {
+        out += &markup.table(None, header.each_ref().map(String::as_str), 1..6, rows.iter().cloned());
     }
-    out.extend(score.worst.first().map(|_| format!("\n| {} |\n|---|---|---|---|---|\n", LOSS_COLUMNS.join(" | "))));
-    let cells = |one| loss(one).map(|cell| code(&truncate(&cell, 100))).join(" | ");
-    out.extend(score.worst.iter().map(|one| format!("| {} |\n", cells(one))));
-    out
-}
-
-pub(crate) fn html(score: &Score) -> String {
-    let mut out =
-        format!("<h2>Score</h2>\n<p><code>{}</code>: {}.</p>\n", escaped(&score.settings.scorer), counts(score));
-    out.extend(score.errors.iter().map(|error| format!("<p><strong>Unjudged:</strong> {}</p>\n", escaped(error))));
-    let losses: Vec<_> = [LOSS_COLUMNS.map(str::to_owned)].into_iter().chain(score.worst.iter().map(loss)).collect();
-    out + &html_table(&means(score, GROUP_COUNT_MAX), 6) + &html_table(&losses, 2)
-}
-
-/// The first row is the header. The columns from the second up to `figures_end` hold numbers.
-fn html_table<const N: usize>(rows: &[[String; N]], figures_end: usize) -> String {
-    if rows.len() < 2 {
-        return String::new();
-    }
-    let mut out = String::from("<div class=\"wide\"><table>\n");
-    for (index, row) in rows.iter().enumerate() {
-        let tag = if index == 0 { "th" } else { "td" };
-        out.push_str("<tr>");
-        out.extend(row.iter().enumerate().map(|(column, cell)| {
-            let class = if (1..figures_end).contains(&column) { " class=\"number\"" } else { "" };
-            format!("<{tag}{class}>{}</{tag}>", escaped(cell))
-        }));
-        out.push_str("</tr>\n");
-    }
-    out + "</table></div>\n"
+    let losses = score.worst.iter().map(|one| loss(one).map(|cell| markup.sentence(&truncate(&cell, width_max))));
+    out + &markup.table(None, LOSS_COLUMNS, 1..2, losses)
 }
 
 /// Contains no user data.

@@ -45,7 +45,11 @@ fn decide(family: &Family, version: Version, seed: u64) -> Decision {
     let Summary { verdict, counts, .. } = &summary;
     match verdict.decision {
         Decision::Pass => assert_eq!(counts.changed, 0, "{}: {verdict:?}", family.name),
-        _ => assert!(counts.differing() > 0, "{}: {verdict:?}", family.name),
+        _ => assert!(
+            counts.changed + counts.newly_failing + counts.newly_fixed + counts.missing > 0,
+            "{}: {verdict:?}",
+            family.name
+        ),
     }
     summary.set_score(all_scores.finish());
     // The condition `data.run_time_ratio < 1.5`.
