@@ -51,7 +51,7 @@ def follow_guide(environment: dict[str, str]) -> None:
             else:
                 code = re.search(r"# exits with (\d)", command)
                 output += run(command, environment, int(code[1]) if code else 0)
-    assert re.findall(r"^verdict: (\w+)", output, re.MULTILINE)[:2] == ["pass", "fail"]
+    assert re.findall(r"^verdict: (\w+)", output, re.MULTILINE) == ["pass", "pass", "fail"]
     for line in "".join(re.findall(r"```text\n(.*?)```", GUIDE.read_text(), re.DOTALL)).splitlines():
         assert line in output, f"the guide shows a line that no command printed: {line}"
 

@@ -87,17 +87,18 @@ def test_a_refusal_outlasts_its_replay(
     failed = replay("data.n != 2")
     with pytest.raises(BusError, match=r"pass accept=\[.*result.score") as refusal:
         bus.replays.promote(failed, retire="1")
+    names = re.findall('"(.+?)"', str(refusal.value))
     local_bus.run("replay", "delete", failed, "--yes")
     one = replay("data.n == 0")
     for canary in None, 0.5:
         with pytest.raises(BusError, match="was refused.*at least 5 jobs"):
             bus.replays.promote(one, retire="1", absolute=1, canary=canary)
     with pytest.raises(BusError, match="was refused"):
-        local_bus.run("replay", "promote", one, "--retire", "1", "--if", "data.changed <= 1")
+        local_bus.run("replay", "promote", one, "--retire", "1", *(f"--accept={name}" for name in names))
     assert bus.submit(jobs, {"n": 0}).result(timeout=30).operator_version == "1"
 
     if outcome == "passed":
-        bus.replays.promote(replay("data.n != 2"), retire="1", accept=re.findall('"(.+?)"', str(refusal.value)))
+        bus.replays.promote(replay("data.n != 2"), retire="1", accept=names)
     else:
         bus.replays.promote(one, retire="1", override=operator)
     assert bus.submit(jobs, {"n": 0}).result(timeout=30).operator_version == "2"
