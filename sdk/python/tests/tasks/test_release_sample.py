@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from arqonbus import App, Invalid, current_job
+from arqonbus import App, Invalid, Retry, current_job
 
 from .releasing import TIMEOUT, Deployment, wait_until
 
@@ -66,9 +66,9 @@ def test_the_jobs_of_earlier_versions_run_on_the_live_one(desk):
 
 def test_a_failure_that_has_passed_and_changed_data_do_not_blame_the_new_version(desk):
     prices = dict.fromkeys(range(1, 10), 5)
-    go_live(desk, lambda n: prices[n], range(10), attempts=1)
+    go_live(desk, lambda n: prices[n], range(10), retries=0)
     prices |= {0: 5, 1: 6}
-    start(desk, "2", lambda n: prices[n], attempts=1)
+    start(desk, "2", lambda n: prices[n], retries=0)
     code, document = desk.release("2")
     assert (code, counts(document)["equal"]) == (0, 10)
 
@@ -85,14 +85,16 @@ def test_a_live_version_that_runs_no_replays_is_compared_by_its_own_results(desk
 @pytest.mark.parametrize("job_count", [400, 10_400])
 def test_a_sample_has_new_old_and_rare_failed_jobs(desk, job_count):
     def rate(n):
+        if n == 33:
+            raise Retry(0)
         return 1 // (n - 77)
 
-    go_live(desk, rate, range(job_count), attempts=1)
+    go_live(desk, rate, range(job_count), retries=0)
     replayed = []
-    start(desk, "2", recording(replayed, rate), attempts=1)
+    start(desk, "2", recording(replayed, rate), retries=0)
     desk.write_file("sample = 40")
     assert desk.release("2")[0] == 0
-    assert len(replayed) == 40 and 77 in replayed
+    assert len(set(replayed)) == 40 and {33, 77} <= set(replayed)
     assert {n * 8 // job_count for n in replayed} == set(range(8))
     assert sum(n >= job_count * 0.9 for n in replayed) >= 10
 
