@@ -6,6 +6,9 @@ use arqon_admin::ErrorKind;
 use arqon_proto::code_name;
 use arqon_sdk::wire::ErrorCode;
 
+/// The code of an outage, which a replay retries.
+const UNREACHABLE: &str = "UNREACHABLE";
+
 /// Why a command failed: one line for standard error, and the exit code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -101,16 +104,21 @@ impl From<arqon_sdk::Error> for Failure {
 impl From<arqon_admin::Error> for Failure {
     fn from(error: arqon_admin::Error) -> Self {
         let refusal = (error.code() == code_name(ErrorCode::QuotaExceeded)).then(|| Box::new(Refusal::Quota));
+        let missing = (error.code() == UNREACHABLE).then_some(Missing::Servers);
         match error.kind() {
             ErrorKind::InvalidArgument => Self::usage(error),
-            ErrorKind::Cluster | ErrorKind::Failed => Self { refusal, ..Self::failed(error) },
+            ErrorKind::Cluster | ErrorKind::Failed => Self { missing, refusal, ..Self::failed(error) },
         }
     }
 }
 
 impl From<Failure> for arqon_admin::Error {
     fn from(failure: Failure) -> Self {
-        if failure.code == 2 { Self::invalid_argument(failure) } else { Self::failed(failure) }
+        match (failure.code, failure.missing) {
+            (2, _) => Self::invalid_argument(failure),
+            (_, Some(Missing::Servers)) => Self::failed(failure).with_code(UNREACHABLE),
+            _ => Self::failed(failure),
+        }
     }
 }
 
@@ -133,6 +141,12 @@ fn one_line(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_outage_keeps_its_code() {
+        let failure = Failure::from(arqon_admin::Error::failed("no response").with_code(UNREACHABLE));
+        assert_eq!(arqon_admin::Error::from(failure).code(), UNREACHABLE);
+    }
 
     #[test]
     fn a_message_is_joined_into_one_line() {
