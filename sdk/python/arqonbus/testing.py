@@ -113,6 +113,7 @@ def evaluate(
     not_worse_by: float | None = None,
     lower_is_better: bool = False,
     condition: str | None = None,
+    accept: Sequence[str] = (),
     html: File | None = None,
     junit: File | None = None,
     markdown: File | None = None,
@@ -144,6 +145,7 @@ def evaluate(
         flags = [f"--{name}={os.fspath(file)}" for name, file in files.items() if file is not None]
         flags += [f"--{name}={value}" for name, value in values.items() if value is not None]
         flags += [f"--recorded={step}" for step in ([recorded] if isinstance(recorded, str) else recorded)]
+        flags += [f"--accept={name}" for name in ([accept] if isinstance(accept, str) else accept)]
         flags += ["--baseline"] * (baseline is not None) + ["--lower-is-better"] * lower_is_better
         flags += ["--allow-effects"] * allow_effects
         done = subprocess.run(

@@ -175,10 +175,11 @@ def test_evaluate_skips_unsafe_steps_and_restores_the_app(bus, copy):
 
 
 @pytest.mark.parametrize(
-    ("app", "condition", "verdict"), [(broken, "data.changed <= 2", "pass"), (unchanged, "data.equal > 3", "fail")]
+    ("app", "options", "verdict"),
+    [(broken, {"accept": ["read:result.words"]}, "pass"), (unchanged, {"condition": "data.equal > 3"}, "fail")],
 )
-def test_a_condition_decides_the_verdict_in_the_reports_too(tmp_path, app, condition, verdict):
-    result = evaluate(VERSION_1, app, replays="only", condition=condition, junit=tmp_path / "junit")
+def test_the_gate_decides_the_verdict_in_the_reports_too(tmp_path, app, options, verdict):
+    result = evaluate(VERSION_1, app, replays="only", junit=tmp_path / "junit", **options)
     assert (result.verdict, bool(junit_failures(tmp_path / "junit"))) == (verdict, not result)
 
 
