@@ -302,8 +302,12 @@ impl<'a> Release<'a> {
         let step = self.first_step();
         if self.candidate.phase != AppPhase::Canary || !step.is_trial() {
             let mut control = self.connect.control().await?;
+            // The report has the caveats of the comparisons.
             let promoted = self.candidate.promote(&mut control, &step, &|_| {});
             let change = waiting_for("the promotion", self.progress, promoted).await.map_err(|it| self.blocked(it))?;
+            if change.status.verdict(&self.candidate.version).is_none() {
+                (self.progress)(crate::verdict::not_kept(&self.candidate.last_verdict));
+            }
             let Some(CanaryOptions { share, .. }) = step.canary else { return Ok(change) };
             let (name, share) = (self.candidate.name(), share * 100.0);
             (self.progress)(Progress::Notice(format!("{name} is a canary, and gets {share}% of the new pipelines")));
