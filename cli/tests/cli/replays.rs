@@ -126,9 +126,12 @@ fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     let manifest = documents(&mut arqon("replay diff right --manifest"), b"").remove(0);
     assert_eq!((&manifest["old_versions"], &manifest["baseline"]), (&json!(["1"]), &json!("1")));
 
+    // A condition accepts only what it limits.
+    let (_, refusal) = outcome(&mut arqon("replay promote right --retire 1 --if data.newly_failing==0"));
+    let (_, flags) = refusal.trim_end().rsplit_once("is intended, add ").expect(&refusal);
     // Promoting twice has the effect of promoting once.
     for _ in 0..2 {
-        succeed(&mut arqon("replay promote right --retire 1 --if data.newly_failing==0"), b"");
+        succeed(&mut arqon(&format!("replay promote right --retire 1 {flags}")), b"");
     }
     assert_eq!(documents(&mut arqon("consume genesis.replays --from earliest --stop-at-end --json"), b"").len(), 1);
     let raised = succeed(&mut arqon("topic alter genesis.jobs --retention 4000d"), b"");
@@ -216,7 +219,7 @@ fn a_version_that_fails_every_job_is_not_promoted() {
     succeed(&mut arqon("replay start --source genesis.jobs --operator genesis@2 --name r --wait"), b"");
     for more in ["", " --min-jobs 0 --if data.newly_failing==0"] {
         let (code, error) = outcome(&mut arqon(&format!("replay promote r --retire 1{more}")));
-        assert!(code == Some(1) && error.contains("0 of 2 jobs succeeded in both versions"), "{error}");
+        assert!(code == Some(1) && error.contains("no job succeeded in both versions"), "{error}");
     }
     let diff = run(&mut arqon("replay diff r --json"), b"");
     let counts = &serde_json::from_slice::<Value>(&diff.stdout).unwrap()["summary"]["counts"];

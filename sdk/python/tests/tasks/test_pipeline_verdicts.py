@@ -129,7 +129,8 @@ def test_each_job_names_the_step_at_which_it_diverged(letters):
     assert "diverged_at" in repr(diff)
     with pytest.raises(BusError, match="verdict fail"):
         letters.promote("2", "--if", "data.run_time_ratio > 0")
-    assert "passes all" in letters.promote("2", "--dry-run", "--if", "data.run_time_ratio > 0 && data.changed <= 3")
+    accepted = f"--accept={letters.name}-split:result"
+    assert "passes all" in letters.promote("2", "--dry-run", "--if", "data.run_time_ratio > 0", accepted)
 
 
 def test_changed_calls_need_a_limit_and_recorded_steps_are_no_evidence(letters):
