@@ -131,7 +131,7 @@ def test_dead_lettered_jobs_are_compared(desk):
         return task("share")(share)
 
     desk.go_live(define, job_count=3)
-    wait_until(lambda: "not yet" in desk.local.run("dead", "list", desk.source.topic, "--json"))
+    wait_until(lambda: desk.local.run("dead", "list", desk.source.topic, "--json").strip())
     desk.deploy(define, "2")
     desk.local.run(
         "replay",
