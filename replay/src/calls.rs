@@ -259,7 +259,7 @@ impl MadeCalls {
             let stored = || event.payload_reference().and_then(|name| name.rsplit(':').next()).map(str::to_owned);
             let payload = arguments.as_ref().map_or(&event.payload, |arguments| &arguments.payload);
             made.push(Call {
-                target: event.topic.strip_suffix(".jobs").unwrap_or(&event.topic).to_owned(),
+                target: crate::task_of(&event.topic).to_owned(),
                 caller: call.caller,
                 is_guarded: call.is_guarded,
                 options: (!call.are_options_unknown).then_some(options),

@@ -86,16 +86,12 @@ pub struct Diff {
     pub(super) baseline: Option<String>,
     /// `None` for the replay of a queue, whose jobs are in their topic.
     pub(super) trials: Option<Trials>,
-    old_versions: BTreeSet<String>,
+    /// The versions that produced the reference results, in the queues that the replay is named after.
+    pub old_versions: BTreeSet<String>,
     jobs: Jobs,
 }
 
 impl Diff {
-    /// The versions that produced the reference results, in the queues that the replay is named after.
-    pub fn old_versions(&self) -> BTreeSet<String> {
-        self.old_versions.clone()
-    }
-
     /// The ID and version of each operator that produced original results of `topic`.
     pub(super) fn producers(&self, topic: &str) -> &BTreeSet<(String, String)> {
         static NONE: BTreeSet<(String, String)> = BTreeSet::new();

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use arqon_admin::Error;
 use arqon_compare::{Counts, Job, Score, Verdict};
 use arqon_proto::wire;
-use arqon_sdk::{Client, ConsumerOptions, Event, From, NewEvent, ProducerOptions};
+use arqon_sdk::{Client, ConsumerOptions, Event, NewEvent, ProducerOptions};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
 use super::Replay;
 use super::diff::Diff;
 use super::pipeline::{Plan, Trials};
-use super::results::with_artifact_names;
+use super::results::{read_jobs, with_artifact_names};
 
 const SCHEMA: &str = "arqonbus.replay.manifest.v1";
 
@@ -99,7 +99,7 @@ impl Manifest {
             source: spec.source.clone(),
             ranges: spec.ranges.iter().map(range).collect(),
             operator: replay.operator(),
-            old_versions: compared.old_versions(),
+            old_versions: compared.old_versions.clone(),
             group: options.group.clone(),
             baseline: baseline.clone(),
             filter: spec.filter.clone(),
@@ -169,7 +169,7 @@ async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), E
     let mut outputs = BTreeMap::new();
     let options = ConsumerOptions { stop_at_end: true, ..Default::default() };
     // The reference to a large payload has its digest.
-    let mut results = client.consumer(&spec.results, options.clone()).await?.with_payload_references();
+    let mut results = client.consumer(&spec.results, options).await?.with_payload_references();
     while let Some(event) = results.next().await? {
         if let Some(cause) = event.cause.as_deref().filter(|cause| cause.replay_id == id) {
             let job = Job { partition: cause.partition, offset: cause.offset };
@@ -177,18 +177,13 @@ async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), E
         }
     }
     let mut inputs = BTreeMap::new();
-    for range in spec.ranges.iter().filter(|range| range.first < range.end) {
-        let earliest = client.list_offsets(&spec.source, range.partition, From::Earliest).await?;
-        let from = From::Offset(range.first.max(earliest));
-        let options = ConsumerOptions { from, partitions: Some(vec![range.partition]), ..options.clone() };
-        let mut jobs = client.consumer(&spec.source, options).await?.with_payload_references();
-        while let Some(event) = jobs.next().await?.filter(|event| event.offset < range.end) {
-            let job = Job { partition: event.partition, offset: event.offset };
-            if outputs.contains_key(&job) {
-                inputs.insert(job, digest(&event));
-            }
+    let visit = |event: Event| {
+        let job = Job { partition: event.partition, offset: event.offset };
+        if outputs.contains_key(&job) {
+            inputs.insert(job, digest(&event));
         }
-    }
+    };
+    read_jobs(client, spec, visit).await?;
     Ok((combined(inputs), combined(outputs)))
 }
 

@@ -6,6 +6,7 @@ use arqon_admin::{Control, Error};
 use arqon_proto::wire::{self, OperatorStatus};
 
 use super::Replay;
+use crate::safety::running;
 
 /// The most live operators that a message lists.
 const LISTED_COUNT_MAX: usize = 10;
@@ -57,8 +58,7 @@ pub fn resolve_operator(operator: &str, known: &[OperatorStatus]) -> Result<(Str
 
 /// The versions of the live operators with this type or ID.
 pub fn live_versions(known: &[OperatorStatus], name: &str) -> BTreeSet<String> {
-    let live = known.iter().filter(|operator| operator.live).filter_map(|operator| operator.registration.as_ref());
-    live.filter(|operator| operator.is_named(name)).map(|operator| operator.version.clone()).collect()
+    running(known).filter(|operator| operator.is_named(name)).map(|operator| operator.version.clone()).collect()
 }
 
 /// Why no worker accepts the jobs of an unfinished replay, if that is known.
@@ -94,9 +94,9 @@ pub(crate) fn capacity_wait(operator: &OperatorStatus) -> Option<String> {
 
 /// The live operators, in parentheses. Empty if there are none or the token may not list them.
 pub(crate) fn listed(known: &[OperatorStatus]) -> String {
-    let live = known.iter().filter(|operator| operator.live).filter_map(|operator| operator.registration.as_ref());
-    let names: BTreeSet<_> =
-        live.map(|one| format!("{}@{} of type {}", one.operator_id, one.version, one.operator_type)).collect();
+    let names: BTreeSet<_> = running(known)
+        .map(|one| format!("{}@{} of type {}", one.operator_id, one.version, one.operator_type))
+        .collect();
     let more = if names.len() > LISTED_COUNT_MAX { ", …" } else { "" };
     let names: Vec<_> = names.into_iter().take(LISTED_COUNT_MAX).collect();
     if names.is_empty() { String::new() } else { format!(" (running: {}{more})", names.join(", ")) }

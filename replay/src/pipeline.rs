@@ -30,7 +30,7 @@ mod trial;
 mod walk;
 
 pub use case::{Case, Cases, Step, Trace, Via, is_same};
-pub(crate) use case::{application_headers, without_artifact_positions};
+pub(crate) use case::{application_headers, find_artifact_names, without_artifact_positions};
 pub(super) use compare::read_trials;
 pub use drive::drive;
 pub use edges::Edges;
@@ -44,5 +44,5 @@ pub(crate) use outcomes::json_text;
 pub use plan::{Action, Edge, MissingWorker, NotRun, Plan, PlanOptions, Queue, Selection, Shape};
 pub(crate) use plan::{Operator, Workers};
 pub use start::{check_declarations, start};
-pub(crate) use start::{start_evaluation, submit};
+pub(crate) use start::{store, submit};
 pub use walk::MEMBERS_UNREAD_HEADER;

@@ -4,7 +4,7 @@ use arqon_admin::Error;
 use arqon_compare::{Layout, Outcome};
 use arqon_proto::wire;
 use arqon_proto::{ARTIFACTS_HEADER, ArtifactName, DTYPE_HEADER, SHAPE_HEADER};
-use arqon_sdk::{Client, Event};
+use arqon_sdk::{Client, ConsumerOptions, Event, Start};
 use bytes::Bytes;
 
 /// When the first and the last job of the ranges were published, in Unix milliseconds. Jobs that retention has removed
@@ -30,6 +30,25 @@ pub async fn publish_times(client: &Client, spec: &wire::ReplaySpec) -> Result<[
         }
     }
     Ok(times)
+}
+
+/// Calls `visit` with each retained job in the ranges. Large payloads stay references.
+pub(super) async fn read_jobs(
+    client: &Client,
+    spec: &wire::ReplaySpec,
+    mut visit: impl FnMut(Event),
+) -> Result<(), Error> {
+    for range in spec.ranges.iter().filter(|range| range.first < range.end) {
+        let earliest = client.list_offsets(&spec.source, range.partition, Start::Earliest).await?;
+        let from = Start::Offset(range.first.max(earliest));
+        let partitions = Some(vec![range.partition]);
+        let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
+        let mut jobs = client.consumer(&spec.source, options).await?.with_payload_references();
+        while let Some(job) = jobs.next().await?.filter(|job| job.offset < range.end) {
+            visit(job);
+        }
+    }
+    Ok(())
 }
 
 /// The payload, and the digests of the event's artifacts. An artifact's name includes where and when it was uploaded, so

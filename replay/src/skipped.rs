@@ -4,10 +4,11 @@ use std::collections::HashSet;
 
 use arqon_admin::{Error, expression_input};
 use arqon_expressions::{Expression, ResultType};
-use arqon_proto::wire::{ReplaySkips, ReplaySpec};
-use arqon_sdk::{Client, ConsumerOptions, From};
+use arqon_proto::wire::ReplaySkips;
+use arqon_sdk::{Client, Event};
 
 use super::Replay;
+use super::results::read_jobs;
 
 /// Jobs on which the filter cannot be evaluated, or whose needs no worker of the version meets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,28 +52,18 @@ impl Replay {
 pub async fn skipped_jobs(client: &Client, replay: &Replay) -> Result<Skipped, Error> {
     let mut skips = replay.skips();
     if replay.skipped().is_none() && !replay.spec.filter.is_empty() {
-        skips.filter_errors = count_filter_errors(client, &replay.spec).await?;
-    }
-    Ok(replay.explain_skips(&skips))
-}
-
-async fn count_filter_errors(client: &Client, spec: &ReplaySpec) -> Result<u64, Error> {
-    let filter = Expression::compile(&spec.filter, ResultType::Bool).map_err(Error::failed)?;
-    // By event id, because a delayed job is in the log twice.
-    let mut failed = HashSet::new();
-    for range in spec.ranges.iter().filter(|range| range.first < range.end) {
-        let earliest = client.list_offsets(&spec.source, range.partition, From::Earliest).await?;
-        let from = From::Offset(range.first.max(earliest));
-        let partitions = Some(vec![range.partition]);
-        let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
-        let mut jobs = client.consumer(&spec.source, options).await?.with_payload_references();
-        while let Some(job) = jobs.next().await?.filter(|job| job.offset < range.end) {
-            if spec.is_sampled(job.partition, job.offset)
+        let filter = Expression::compile(&replay.spec.filter, ResultType::Bool).map_err(Error::failed)?;
+        // By event id, because a delayed job is in the log twice.
+        let mut failed = HashSet::new();
+        let visit = |job: Event| {
+            if replay.spec.is_sampled(job.partition, job.offset)
                 && filter.run(&expression_input(&job)).and_then(|value| value.to_bool()).is_err()
             {
                 failed.insert(job.id);
             }
-        }
+        };
+        read_jobs(client, &replay.spec, visit).await?;
+        skips.filter_errors = failed.len() as u64;
     }
-    Ok(failed.len() as u64)
+    Ok(replay.explain_skips(&skips))
 }

@@ -5,16 +5,16 @@ use std::time::Duration;
 use arqon_admin::{CLOCK_SKEW_MS, Connector, Error, Point, Progress, ProgressFn, format_time};
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::wire;
-use arqon_sdk::{Client, From};
 use tokio::time::sleep;
 
+use super::pipeline::Selection;
 use super::{Replay, list_operators, live_versions, publish_times, resolve_operator, waiting_reason};
 
 /// How long a node may take to learn of a worker that has just registered.
-const REGISTRATION_LAG: Duration = Duration::from_millis(500);
+pub(crate) const REGISTRATION_LAG: Duration = Duration::from_millis(500);
 
 /// Which jobs to replay, and on what. `arqon replay start` describes the fields.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StartOptions {
     pub source: String,
     pub operator: String,
@@ -42,8 +42,9 @@ pub fn parse_filter(text: &str) -> Result<String, String> {
 }
 
 /// How fast jobs are replayed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Rate {
+    #[default]
     Max,
     Original,
     PerSecond(u32),
@@ -212,34 +213,14 @@ async fn incomplete_range(connect: &dyn Connector, replay: &Replay) -> String {
 /// The mean rate, in jobs per second, at which the jobs in the range were published.
 async fn original_rate(connect: &dyn Connector, args: &StartOptions) -> Result<u32, Error> {
     let client = connect.client().await?;
-    let mut spec = wire::ReplaySpec { source: args.source.clone(), ..Default::default() };
-    for partition in 0..client.describe_topic(&args.source).await?.partitions.len() as u32 {
-        let first = offset(&client, &args.source, partition, args.from, From::Earliest).await?;
-        let end = offset(&client, &args.source, partition, args.to, From::Latest).await?;
-        spec.ranges.push(wire::ReplayRange { partition, first, end: end.max(first) });
-    }
+    let all = Selection { source: args.source.clone(), ..Default::default() };
+    let Selection { source, ranges, .. } = all.within(&client, args.from, args.to).await?;
+    let ranges = ranges.into_iter().map(|(partition, first, end)| wire::ReplayRange { partition, first, end });
+    let spec = wire::ReplaySpec { source, ranges: ranges.collect(), ..Default::default() };
     let count: u64 = spec.ranges.iter().map(|range| range.end - range.first).sum();
     let [first_ms, last_ms] = publish_times(&client, &spec).await?.map(Option::unwrap_or_default);
     let seconds = (last_ms.saturating_sub(first_ms) as f64 / 1e3).max(1.0);
     Ok((count as f64 / seconds).ceil().clamp(1.0, f64::from(u32::MAX)) as u32)
-}
-
-pub(super) async fn offset(
-    client: &Client,
-    topic: &str,
-    partition: u32,
-    point: Option<Point>,
-    default: From,
-) -> Result<u64, Error> {
-    let from = match point {
-        Some(Point::Offset(offset)) => {
-            let first = client.list_offsets(topic, partition, From::Earliest).await?;
-            return Ok(offset.max(first).min(client.list_offsets(topic, partition, From::Latest).await?));
-        }
-        Some(Point::Time(time_ms)) => From::Time(time_ms),
-        None => default,
-    };
-    Ok(client.list_offsets(topic, partition, from).await?)
 }
 
 #[cfg(test)]

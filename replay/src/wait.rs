@@ -25,7 +25,10 @@ pub async fn until_done(
 ) -> Result<Vec<Replay>, Error> {
     let mut done = Vec::new();
     for replay in replays {
-        let ended = until_ended(connect, replay, progress).await?;
+        let ended = match replay.spec.pipeline.is_empty() {
+            true => watch(connect, replay, progress).await?,
+            false => Box::pin(drive(connect, replay, None, progress)).await?,
+        };
         let name = &replay.spec.name;
         if ended.state.phase() == wire::ReplayPhase::Cancelled {
             return Err(Error::failed(format!("replay {name} was cancelled")));
@@ -36,13 +39,6 @@ pub async fn until_done(
         done.push(ended);
     }
     Ok(done)
-}
-
-async fn until_ended(connect: &dyn Connector, replay: &Replay, progress: ProgressFn<'_>) -> Result<Replay, Error> {
-    match replay.spec.pipeline.is_empty() {
-        true => watch(connect, replay, progress).await,
-        false => Box::pin(drive(connect, replay, None, progress)).await,
-    }
 }
 
 /// Polls a replay until it has ended.

@@ -238,7 +238,7 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
     Ok(json!({
         "summary": diff.summary,
         "steps": diff.about.steps,
-        "old_versions": diff.old_versions(),
+        "old_versions": diff.old_versions,
         "groups": diff.groups,
         "blocked": judgement.open().next().map(|_| without_flags(&judgement.to_string())),
         "findings": judgement.findings,

@@ -7,7 +7,7 @@ use super::queues::ExpectedQueues;
 use super::status::{describe, record, require_known, served_queues, version_in};
 use crate::candidate::Candidate;
 use crate::pipeline::{self, PipelineOptions, PlanOptions, Selection};
-use crate::{Rate, Replay, StartOptions, safety, start, until_done};
+use crate::{Replay, StartOptions, safety, start, until_done};
 
 /// An app's replay allows no effects: each replayed handover would start live jobs, on queues that are replayed too.
 const UNDECLARED_ALTERNATIVES: &str = ", or leave a queue out with --skip QUEUE, or repeat the effects of one queue with \
@@ -76,15 +76,10 @@ pub async fn replay(
             source: queue.topic,
             operator: format!("{}@{version}", queue.operator_type),
             from: options.from,
-            to: None,
-            name: String::new(),
-            filter: String::new(),
             sample: options.sample,
-            rate: Rate::Max,
             limit_jobs: options.limit_jobs,
-            hold_bytes: 0,
-            allow_effects: false,
             baseline: options.baseline.then(|| live.clone()),
+            ..Default::default()
         };
         let (request, baseline) = one.resolve(connect).await?;
         replays.extend(start(connect, request, baseline, |_| Ok::<(), Error>(()), progress).await?);

@@ -14,29 +14,17 @@ use arqon_proto::wire::ErrorCode;
 use arqon_sdk::{Client, Event};
 use ring::digest::{Context, SHA256};
 
-use crate::pipeline::Case;
-
-const PREFIX: &str = "artifact:v1:";
-const DIGEST_TEXT_SIZE: usize = 64;
-
-/// The artifact names in `text`, each with its position and size.
-fn find_names(text: &str) -> impl Iterator<Item = (usize, usize, ArtifactName)> {
-    text.match_indices(PREFIX).filter_map(move |(start, _)| {
-        let (last_colon, _) = text[start..].match_indices(':').nth(5)?;
-        let size = last_colon + 1 + DIGEST_TEXT_SIZE;
-        Some((start, size, text.get(start..start + size)?.parse::<ArtifactName>().ok()?))
-    })
-}
+use crate::pipeline::{Case, find_artifact_names};
 
 fn names_in(text: &str) -> Vec<ArtifactName> {
-    find_names(text).map(|(_, _, name)| name).collect()
+    find_artifact_names(text).map(|(_, _, name)| name).collect()
 }
 
 /// `None` if `text` has none of the `names`.
 fn renamed(text: &str, names: &HashMap<[u8; 32], ArtifactName>) -> Option<String> {
     let mut result = String::new();
     let mut end = 0;
-    for (start, size, name) in find_names(text) {
+    for (start, size, name) in find_artifact_names(text) {
         if let (Some(before), Some(new)) = (text.get(end..start), names.get(&name.digest)) {
             result.push_str(before);
             result.push_str(&new.to_string());
@@ -246,9 +234,10 @@ mod tests {
     fn names_are_replaced_wherever_a_text_has_them() {
         let old = ArtifactName { topic: "a.artifacts".into(), partition: 2, offset: 17, time_ms: 9, digest: [7; 32] };
         let new = ArtifactName { topic: "b.artifacts".into(), offset: 1, ..old.clone() };
-        let text = |name: &ArtifactName| format!("{{\"é\":\"{name}\",\"no\":\"{PREFIX}\",\"b\":\"{name} {name}\"}}");
+        let text =
+            |name: &ArtifactName| format!("{{\"é\":\"{name}\",\"no\":\"artifact:v1:\",\"b\":\"{name} {name}\"}}");
         let names = HashMap::from([(old.digest, new.clone())]);
         assert_eq!(renamed(&text(&old), &names), Some(text(&new)));
-        assert_eq!(renamed(&format!("{PREFIX}a:0:1:2:x{}", "é".repeat(64)), &names), None);
+        assert_eq!(renamed(&format!("artifact:v1:a:0:1:2:x{}", "é".repeat(64)), &names), None);
     }
 }

@@ -11,7 +11,6 @@ use arqon_sdk::Event;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
@@ -106,7 +105,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 fn digest_of(steps: &[StoredStep]) -> Result<String, serde_json::Error> {
-    Ok(hex::encode(digest(&SHA256, &serde_json::to_vec(steps)?)))
+    Ok(crate::calls::sha256(&serde_json::to_vec(steps)?))
 }
 
 /// One line, without its line ending.

@@ -15,7 +15,7 @@ use super::Saved;
 use super::format::Header;
 use super::json::{line_error, parse, problem_of};
 use super::writer::Writer;
-use crate::pipeline::{Case, Queue, Shape, Step, Trace, Via};
+use crate::pipeline::{Case, Queue, Shape, Step, Trace};
 use crate::read_table;
 
 /// How to read the rows.
@@ -138,8 +138,7 @@ impl ImportOptions {
             offset: line,
             ..Event::default()
         };
-        let step = Step { parent: None, via: Via::Source, input, members: None, result: None, has_run: false };
-        let recorded = Trace { steps: vec![step], unjudged: None };
+        let recorded = Trace { steps: vec![Step { input, ..Step::default() }], unjudged: None };
         Ok(Case { job: Job { partition: 0, offset: line }, recorded, is_imported: true, expected: Some(expected) })
     }
 

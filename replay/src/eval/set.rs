@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arqon_admin::{Connector, Error, ProgressFn};
-use arqon_proto::wire::QueueSettingsChange;
+use arqon_proto::wire::{QueueSettingsChange, ReplaySpec};
 use arqon_sdk::{Client, QueueOptions, TopicOptions};
 use futures_util::{StreamExt, stream};
 
@@ -89,7 +89,9 @@ impl Set {
         let uploader = Uploader::new(&self.directory, connect.client().await?, queue);
         let reader = Reader::open(&self.directory, self.header.clone())?;
         let cases = stream::try_unfold((reader, uploader), next_case).boxed();
-        let replay = pipeline::start_evaluation(connect, plan, allow_effects, progress).await?;
+        // Unlike a replay of history it may have effects: no other client has its cases, so none can repeat them.
+        let spec = ReplaySpec { effects: allow_effects, ..Default::default() };
+        let replay = pipeline::store(connect, plan, spec, progress).await?;
         pipeline::drive(connect, &replay, Some(cases), progress).await
     }
 }

@@ -74,8 +74,7 @@ pub async fn find_queue(
             format!("{operator_type} is stopped and gets no jobs; run `arqon operator resume {operator_type}`");
         return Err(Error::failed(message));
     }
-    let mut live = known.iter().filter(|status| status.live).filter_map(|status| status.registration.as_ref());
-    if !live.any(|one| one.operator_type == operator_type && one.version == version) {
+    if !safety::running(&known).any(|one| one.operator_type == operator_type && one.version == version) {
         return Ok(WorkerSearch::Missing(format!("no worker of {operator} is running{}", listed_operators(&known))));
     }
     if allow_effects {

@@ -18,15 +18,17 @@ pub(super) const STEP_COUNT_MAX: usize = 250_000;
 /// A case whose steps have more bytes is unjudged.
 pub(super) const TRACE_SIZE_MAX: usize = 256 << 20;
 
+const DIGEST_TEXT_SIZE: usize = 64;
 const TRACING_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
 
 /// On the result of a step that is not run, if no result was recorded for its input.
 pub(super) const ASSUMED_HEADER: &str = "arqonbus-assumed";
 
 /// How a step follows from its parent.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Via {
+    #[default]
     Source,
     /// The next step, or the follow-up of a join.
     Handover,
@@ -39,7 +41,7 @@ pub enum Via {
 }
 
 /// A job and its result, or an event. Large payloads stay references.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Step {
     /// An earlier index. `None` only for the first step.
     pub parent: Option<usize>,
@@ -185,19 +187,24 @@ fn content(event: &Event) -> Content<'_> {
     }
 }
 
+/// The artifact names in `text`, each with its position and size.
+pub(crate) fn find_artifact_names(text: &str) -> impl Iterator<Item = (usize, usize, ArtifactName)> {
+    text.match_indices("artifact:v1:").filter_map(move |(start, _)| {
+        let (last_colon, _) = text[start..].match_indices(':').nth(5)?;
+        let size = last_colon + 1 + DIGEST_TEXT_SIZE;
+        Some((start, size, text.get(start..start + size)?.parse::<ArtifactName>().ok()?))
+    })
+}
+
 /// An artifact's name says where and when it was uploaded. This keeps only its digest.
 pub(crate) fn without_artifact_positions(text: &str) -> Cow<'_, str> {
-    const DIGEST_LENGTH: usize = 64;
     let mut shortened = String::new();
     let mut copied = 0;
-    for (start, _) in text.match_indices("artifact:v1:") {
-        let Some((colon, _)) = text[start..].match_indices(':').nth(5) else { break };
-        let digest_start = start + colon + 1;
-        let name = text.get(start..digest_start + DIGEST_LENGTH);
-        if start >= copied && name.is_some_and(|name| name.parse::<ArtifactName>().is_ok()) {
+    for (start, size, _) in find_artifact_names(text) {
+        if start >= copied {
             shortened.push_str(&text[copied..start]);
             shortened.push_str("artifact:");
-            copied = digest_start;
+            copied = start + size - DIGEST_TEXT_SIZE;
         }
     }
     if copied == 0 { Cow::Borrowed(text) } else { Cow::Owned(shortened + &text[copied..]) }

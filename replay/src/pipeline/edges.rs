@@ -158,20 +158,7 @@ impl From<&wire::EdgeSpec> for Edge {
         let mut options = job.unwrap_or_default();
         let stated = job_fields(&mut options).into_iter().filter(|(_, value)| !value.is_empty());
         let job = stated.map(|(name, value)| (name.to_owned(), std::mem::take(value))).collect();
-        Self {
-            name,
-            from,
-            to,
-            when,
-            map,
-            key,
-            schema,
-            results,
-            operator,
-            job,
-            is_compacted: false,
-            message_size_max: 0,
-        }
+        Self { name, from, to, when, map, key, schema, results, operator, job, ..Self::default() }
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use antidote::{Mutex, MutexGuard};
+use antidote::Mutex;
 use arqon_admin::{Connector, Control, Error, ErrorKind};
 use arqon_proto::{LARGE_PAYLOAD_HEADER, NEEDS_HEADER, Record, job_stamp_of, limits, wire};
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, NewEvent, ProducerOptions, Start};
@@ -30,11 +30,8 @@ const FULL_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A node may not know a new topic or replay yet.
 const NOT_FOUND_RETRY_COUNT: usize = 20;
 
-/// A handle to a child replay.
-#[derive(Clone)]
-pub(super) struct Feeder(Arc<Child>);
-
-struct Child {
+/// A child replay.
+pub(super) struct Feeder {
     replay: Replay,
     client: Client,
     partitioner: wire::Partitioner,
@@ -53,12 +50,6 @@ struct Partition {
     job_added: Notify,
 }
 
-impl Partition {
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock()
-    }
-}
-
 impl Feeder {
     /// Starts a child with the parent's rate. The future, which the caller must poll, feeds it and reads its results.
     /// It retries through outages, and ends only with a permanent error, such as a removed child.
@@ -70,7 +61,7 @@ impl Feeder {
         index: usize,
         topic: &str,
         operator: &Operator,
-    ) -> Result<(Self, BoxFuture<'a, Error>), Error> {
+    ) -> Result<(Arc<Self>, BoxFuture<'a, Error>), Error> {
         let spec = wire::ReplaySpec {
             name: format!("step-{driver:x}-{index}"),
             source: topic.to_owned(),
@@ -98,7 +89,7 @@ impl Feeder {
         }
         let used_count = partitions.len().min(queue.key_partition_count() as usize);
         let keyless_count = AtomicUsize::new(0);
-        let child = Arc::new(Child {
+        let child = Arc::new(Self {
             replay,
             client,
             partitioner,
@@ -107,7 +98,7 @@ impl Feeder {
             keyless_count,
             error: OnceLock::new(),
         });
-        let feeder = Self(child.clone());
+        let feeder = child.clone();
         let serving: BoxFuture<'a, Error> = Box::pin(async move { child.serve(connect, control, results).await });
         Ok((feeder, serving))
     }
@@ -117,44 +108,40 @@ impl Feeder {
     /// # Errors
     /// `INVALID` if the queue would refuse this job. Any other error concerns all jobs.
     pub(super) async fn run(&self, mut job: Event) -> Result<Event, Error> {
-        let child = &*self.0;
         let key = job.key.clone();
-        child.store_large_payload(&mut job).await?;
+        self.store_large_payload(&mut job).await?;
         check(&job)?;
         let index = match key.is_empty() {
-            true => child.keyless_count.fetch_add(1, Relaxed) % child.used_count,
-            false => child.partitioner.partition_of(&key, child.used_count as u32) as usize,
+            true => self.keyless_count.fetch_add(1, Relaxed) % self.used_count,
+            false => self.partitioner.partition_of(&key, self.used_count as u32) as usize,
         };
         let Event { id, time_ms, schema, headers, payload, .. } = job;
         let job = Event { id, time_ms, schema, key: key.clone(), headers, payload, ..Default::default() };
-        let result = child.partitions[index].backlog().push(job.into());
-        child.partitions[index].job_added.notify_one();
-        if child.error.get().is_none()
+        let result = self.partitions[index].backlog.lock().push(job.into());
+        self.partitions[index].job_added.notify_one();
+        if self.error.get().is_none()
             && let Ok(result) = result.await
         {
             return Ok(result);
         }
-        match child.error.get() {
+        match self.error.get() {
             Some(error) => Err(error.clone()),
-            None => Ok(Event { key, ..child.failed_result("the worker acknowledged the job without a result") }),
+            None => Ok(Event { key, ..self.failed_result("the worker acknowledged the job without a result") }),
         }
     }
 
     /// If it has open jobs: the state of the child replay, or why the queue takes none.
     pub(super) async fn waiting(&self, control: &mut Control) -> Option<Result<Replay, Error>> {
-        let child = &*self.0;
-        if !child.partitions.iter().any(|partition| partition.backlog().awaits_results()) {
+        if !self.partitions.iter().any(|partition| partition.backlog.lock().awaits_results()) {
             return None;
         }
-        let last_error = child.partitions.iter().find_map(|partition| partition.backlog().last_error.clone());
+        let last_error = self.partitions.iter().find_map(|partition| partition.backlog.lock().last_error.clone());
         match last_error {
             Some(error) => Some(Err(error)),
-            None => Replay::describe(control, &child.replay.spec.name).await.ok().map(Ok),
+            None => Replay::describe(control, &self.replay.spec.name).await.ok().map(Ok),
         }
     }
-}
 
-impl Child {
     async fn serve(&self, connect: &dyn Connector, control: Control, results: Consumer) -> Error {
         let mut feeding = FuturesUnordered::new();
         for partition in &self.partitions {
@@ -165,7 +152,7 @@ impl Child {
             error = self.read_results(results) => error,
         };
         let error = self.error.get_or_init(|| error).clone();
-        self.partitions.iter().for_each(|partition| partition.backlog().stop_awaiting(u64::MAX));
+        self.partitions.iter().for_each(|partition| partition.backlog.lock().stop_awaiting(u64::MAX));
         error
     }
 
@@ -180,7 +167,7 @@ impl Child {
             // A result is in the partition with the number of its job's.
             if let Some(partition) = self.partitions.get(result.partition as usize) {
                 let job = result.cause.as_deref().filter(|cause| cause.replay_id == id).map(|cause| cause.offset);
-                partition.backlog().on_result(job, result);
+                partition.backlog.lock().on_result(job, result);
             }
         }
     }
@@ -191,15 +178,16 @@ impl Child {
         loop {
             self.until_due(partition).await;
             // One job is enough to find out whether a full window has space again.
-            let (first, jobs) = partition.backlog().unsent(if pause.is_zero() { limits::FED_COUNT_MAX } else { 1 });
+            let (first, jobs) =
+                partition.backlog.lock().unsent(if pause.is_zero() { limits::FED_COUNT_MAX } else { 1 });
             let end = first + jobs.len() as u64;
             let name = self.replay.spec.name.clone();
             let number = self.replay.state.number;
             let request = wire::FeedReplayRequest { name, number, partition: partition.index, first, jobs };
             let response = send(connect, &mut control, request).await;
-            partition.backlog().last_error = response.as_ref().err().cloned();
+            partition.backlog.lock().last_error = response.as_ref().err().cloned();
             pause = match response {
-                Ok(window) => match partition.backlog().on_window(window) {
+                Ok(window) => match partition.backlog.lock().on_window(window) {
                     Ok(()) if window.end >= end => Duration::ZERO,
                     Ok(()) => (2 * pause).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX),
                     Err(error) => return error,
@@ -215,14 +203,14 @@ impl Child {
 
     /// Waits until there are jobs to send, or it is time to ask the leader about the open ones.
     async fn until_due(&self, partition: &Partition) {
-        while !partition.backlog().has_unsent() {
-            if partition.backlog().is_empty() {
+        while !partition.backlog.lock().has_unsent() {
+            if partition.backlog.lock().is_empty() {
                 partition.job_added.notified().await;
             } else if timeout(POLL_INTERVAL, partition.job_added.notified()).await.is_err() {
                 // A result is stored before its job is settled. After an error, the next poll tries again.
-                if partition.backlog().needs_results_end() {
+                if partition.backlog.lock().needs_results_end() {
                     let end = self.client.list_offsets(&self.replay.spec.results, partition.index, Start::Latest).await;
-                    end.into_iter().for_each(|end| partition.backlog().on_results_end(end));
+                    end.into_iter().for_each(|end| partition.backlog.lock().on_results_end(end));
                 }
                 return;
             }

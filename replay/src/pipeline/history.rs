@@ -26,7 +26,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 pub(crate) use self::picker::Picker;
 use self::tracer::Tracer;
 use super::{Case, Cases, Selection, Shape};
-use crate::start::offset;
 
 /// Spreads a small seed over all bits of an offset.
 const SEED_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -39,8 +38,16 @@ impl Selection {
     pub async fn within(mut self, client: &Client, from: Option<Point>, to: Option<Point>) -> Result<Self, Error> {
         self.ranges.clear();
         for partition in 0..client.describe_topic(&self.source).await?.partitions.len() as u32 {
-            let first = offset(client, &self.source, partition, from, Start::Earliest).await?;
-            let end = offset(client, &self.source, partition, to, Start::Latest).await?;
+            let at = |start| client.list_offsets(&self.source, partition, start);
+            let mut offsets = [0; 2];
+            for (offset, (point, default)) in offsets.iter_mut().zip([(from, Start::Earliest), (to, Start::Latest)]) {
+                *offset = match point {
+                    Some(Point::Offset(offset)) => offset.max(at(Start::Earliest).await?).min(at(Start::Latest).await?),
+                    Some(Point::Time(time_ms)) => at(Start::Time(time_ms)).await?,
+                    None => at(default).await?,
+                };
+            }
+            let [first, end] = offsets;
             self.ranges.push((partition, first, end.max(first)));
         }
         Ok(self)

@@ -1,6 +1,7 @@
 //! Runs the jobs of all open cases on workers, in bounded memory.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -40,7 +41,7 @@ pub(super) struct Runner {
 #[derive(Default)]
 struct LazyFeeder {
     wanted: Notify,
-    started: SetOnce<Feeder>,
+    started: SetOnce<Arc<Feeder>>,
     /// Since when its open jobs have had no worker.
     unserved_since: Mutex<Option<Instant>>,
     /// Set once a release no longer waits for this old version.

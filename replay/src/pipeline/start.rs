@@ -1,16 +1,12 @@
 //! Starts a pipeline replay. It makes progress only while a client drives it.
 
-use std::time::Duration;
-
 use arqon_admin::{Connector, Control, Error, Progress, ProgressFn};
 use arqon_proto::wire;
 use tokio::time::sleep;
 
 use super::plan::{MissingWorker, Operator, Plan, Side};
+use crate::start::REGISTRATION_LAG;
 use crate::{Replay, list_operators, safety};
-
-/// How long a node may take to learn of a worker that has just registered.
-const REGISTRATION_LAG: Duration = Duration::from_millis(500);
 
 /// Stores the plan as a replay, and reports its steps and missing workers as notices.
 ///
@@ -29,19 +25,8 @@ pub async fn start(
     store(connect, plan, spec, progress).await
 }
 
-/// Starts the replay of an evaluation set. Unlike a replay of history it may have effects, because no other client has
-/// its cases, so none can take over and repeat them.
-pub(crate) async fn start_evaluation(
-    connect: &dyn Connector,
-    plan: &Plan,
-    allow_effects: bool,
-    progress: ProgressFn<'_>,
-) -> Result<Replay, Error> {
-    store(connect, plan, wire::ReplaySpec { effects: allow_effects, ..Default::default() }, progress).await
-}
-
 /// Checks the workers of the plan, and stores it.
-async fn store(
+pub(crate) async fn store(
     connect: &dyn Connector,
     plan: &Plan,
     spec: wire::ReplaySpec,

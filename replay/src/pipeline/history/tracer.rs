@@ -111,8 +111,7 @@ impl Tracer {
             Err(Gap::Missing(reason) | Gap::NotRun(reason) | Gap::Unusable(reason)) => Some(reason),
         };
         if steps.is_empty() {
-            let input = source.clone();
-            steps.push(Step { parent: None, via: Via::Source, input, members: None, result: None, has_run: false });
+            steps.push(Step { input: source.clone(), ..Step::default() });
         }
         Ok(Some(Trace { steps, unjudged }))
     }
@@ -121,14 +120,7 @@ impl Tracer {
         tree.push(None, Via::Source, source.clone())?;
         while let Some((parent, via, first)) = tree.queued.pop_front() {
             let index = tree.steps.len();
-            let step = |input: &Event, result| Step {
-                parent,
-                via,
-                input: input.clone(),
-                members: None,
-                result,
-                has_run: false,
-            };
+            let step = |input: &Event, result| Step { parent, via, input: input.clone(), result, ..Step::default() };
             if !self.logs.log(&first.topic).await?.is_queue() {
                 tree.steps.push(step(&first, None));
                 Box::pin(self.queue_outputs(tree, index, &first, &first)).await?;

@@ -10,7 +10,7 @@ use arqon_proto::wire::OperatorRegistration;
 
 use super::workers::Workers;
 use super::{Action, NotRun, Operator, PlanOptions, Queue, Shape};
-use crate::{resolve_operator, safety};
+use crate::{resolve_operator, safety, task_of};
 
 /// The candidates, by queue.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl Versions {
         options: &PlanOptions,
         is_set: bool,
     ) -> Result<Self, Error> {
-        let mut versions = Self { live: workers.live(), ..Self::default() };
+        let mut versions = Self { live: safety::running(&workers.known).cloned().collect(), ..Self::default() };
         if let Some((app, version)) = &options.app {
             versions.add_app(app, version)?;
         }
@@ -219,10 +219,6 @@ fn only_local(topic: &str, queue: &Queue, mut found: Vec<Operator>, options: &Pl
         )));
     }
     Ok(found.pop().unwrap_or_default())
-}
-
-fn task_of(topic: &str) -> &str {
-    topic.strip_suffix(".jobs").unwrap_or(topic)
 }
 
 fn listed(shape: &Shape) -> String {

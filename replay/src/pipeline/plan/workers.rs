@@ -3,7 +3,7 @@
 use std::fmt;
 
 use arqon_admin::{Connector, Control, Error};
-use arqon_proto::wire::{self, OperatorRegistration, OperatorStatus};
+use arqon_proto::wire::{self, OperatorStatus};
 
 use super::Operator;
 use crate::list_operators;
@@ -51,10 +51,6 @@ impl Workers {
         let mut control = connect.control().await?;
         let known = list_operators(&mut control).await?;
         Ok(Self { control, known })
-    }
-
-    pub(super) fn live(&self) -> Vec<OperatorRegistration> {
-        running(&self.known).cloned().collect()
     }
 
     /// The queues whose replays a worker of `operator` accepts. `None` if the token may not know.
