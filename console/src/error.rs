@@ -142,7 +142,10 @@ impl From<arqon_admin::Error> for Error {
         match error.kind() {
             arqon_admin::ErrorKind::InvalidArgument => Self::with_code("VALIDATION_ERROR", text),
             arqon_admin::ErrorKind::Failed => Self::with_code("FAILED", text),
-            arqon_admin::ErrorKind::Cluster => Self::parse(&text).unwrap_or(Self::with_code("UNREACHABLE", text)),
+            arqon_admin::ErrorKind::Cluster => match error.code() {
+                "COMMAND_FAILED" => Self::with_code("UNREACHABLE", text),
+                code => Self::with_code(code, text.replacen(&format!("{code}: "), "", 1)),
+            },
         }
     }
 }

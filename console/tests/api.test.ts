@@ -363,7 +363,7 @@ test("an app is released and undone on all its queues, and its old version drain
   assert.equal((await change("promote", { version: "1" })).live, "1");
   const held = await submitBook("held", "open");
   await startBooks("2");
-  assert.match((await change("promote", { version: "2" })).message, /has no replay.*without_replay book.jobs/);
+  assert.match((await change("promote", { version: "2" })).message, /verdict inconclusive: book: /);
 
   await cluster.arqon("replay start --source book.jobs --operator book@2 --name book-2 --wait".split(" "));
   assert.equal((await call<Output<"/replays/{name}">>("GET", "/replays/book-2")).app, "books");
