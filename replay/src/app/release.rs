@@ -185,7 +185,7 @@ impl<'a> Release<'a> {
             let Some(task) = sampler.tasks.get(&queue.topic) else { continue };
             queue.not_run = task.not_run.clone();
             queue.has_results = task.has_jobs;
-            if self.settings.allow_unevaluated && !queue.is_new {
+            if self.settings.allow_unevaluated && (!queue.is_new || queue.not_run.is_some()) {
                 self.settings.promotion.without_replay.push(queue.topic.clone());
             }
         }
