@@ -48,6 +48,7 @@ async fn run_together(handler: &impl Handler, running: &RunningJobs<'_>, call: &
 }
 
 /// Calls the operator in the context of its jobs, and converts a panic into a permanent failure.
+#[expect(clippy::result_large_err, reason = "the error is the end of all attempts, and is returned once per call")]
 async fn handle(handler: &impl Handler, attempts: &[Attempt]) -> Result<Vec<End>, End> {
     let job = attempts[0].job();
     let handled = job.scope().run(async {
