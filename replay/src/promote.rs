@@ -174,6 +174,8 @@ impl Candidate {
         if judgement.decision() != Decision::Pass && options.overrides.is_none() {
             // What else is wrong would only show at the next attempt.
             let other = self.try_as_passed(control, admission.queues, options).await.err();
+            // A first refusal is the one that has just been stored.
+            let other = other.filter(|it| self.last_verdict.is_refusal() || it.code() != "VERSION_REFUSED");
             let other = other.map(|error| format!(". Also, {error}")).unwrap_or_default();
             let message = format!("verdict {}: {judgement}{other}", judgement.decision().label());
             return Err(PromoteError::new(message, Obstacle::Findings(judgement)));
