@@ -376,7 +376,10 @@ test("an app is released and undone on all its queues, and its old version drain
   assert.equal(trial.canary, "2", trial.message);
   assert.equal(trial.canaries.length, 3);
   const completion = { version: "2", canary_percent: "100", drain_grace: "1h" };
-  assert.match((await change("promote", completion)).message, /unknown whether books@2 works.*needs 10.*`canary_min_jobs`/);
+  assert.match(
+    (await change("promote", completion)).message,
+    /unknown whether books@2 works.*needs 10.*`canary_min_jobs`/,
+  );
   const completed = await change("promote", { ...completion, canary_min_jobs: "0" });
   assert.equal(completed.live, "2", completed.message);
   await untilVersion("books@1", (it) => it.phase === "draining" && !it.can_stop);
