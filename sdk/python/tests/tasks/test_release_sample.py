@@ -82,7 +82,7 @@ def test_a_live_version_that_runs_no_replays_is_compared_by_its_own_results(desk
     assert (code, counts(document)["changed"], replayed) == (3, 3, [])
 
 
-@pytest.mark.parametrize("job_count", [400, 10_400])
+@pytest.mark.parametrize("job_count", [400, pytest.param(10_400, marks=pytest.mark.full)])
 def test_a_sample_has_new_old_and_rare_failed_jobs(desk, job_count):
     def rate(n):
         if n == 33:
