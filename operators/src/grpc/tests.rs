@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use arqon_proto::provenance::REPLAY_REFUSED_HEADER;
 use arqon_proto::wire::{RunRequest, RunResponse, operator_server};
 use arqon_sdk::{Event, Replay};
 use axum::{
@@ -397,8 +398,8 @@ async fn replay_jobs_require_a_replay_safe_service() {
     let worker = Worker::start(Reflection::V1).await;
     let operator = operator(worker.address, "replays = \"also\"");
     let replay = Replay { id: "friday-1".into(), results_topic: "x".into(), effects: false };
-    let ended = operator.dispatch(&job(&json!({"width": 1})), 1, Some(&replay)).await;
-    assert!(matches!(ended, Err(AttemptError::Ended(JobError::Failed(_)))), "{ended:?}");
+    let result = operator.dispatch(&job(&json!({"width": 1})), 1, Some(&replay)).await.unwrap();
+    assert!(result.headers.iter().any(|(name, _)| name == REPLAY_REFUSED_HEADER), "{result:?}");
     assert_eq!(worker.calls(), 0);
 }
 

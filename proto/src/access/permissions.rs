@@ -463,7 +463,7 @@ mod tests {
     fn every_call_of_the_control_plane_is_in_the_table() {
         let calls = CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split(['(', ')']).nth(1));
         let calls: BTreeSet<_> = calls.map(|call| call.trim_start_matches(".arqonbus.v1.")).collect();
-        assert_eq!(calls.len(), 69);
+        assert_eq!(calls.len(), 70);
         for call in calls {
             assert!(MESSAGES.contains(&call), "{call}");
         }

@@ -25,12 +25,11 @@ def follow(name, local_bus, tmp_path, last_commands=""):
     path = f"{Path(local_bus.program).parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
     command = ["timeout", "--foreground", "4m", "bash", "-exo", "pipefail", "-c", script]
     environment = local_bus.environment | {"PATH": path, "no_proxy": "127.0.0.1"}
-    output = subprocess.run(
-        command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True, check=True
-    ).stdout
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
     for line in "".join(re.findall(r"(?s)```text\n(.*?)```", page)).splitlines():
-        assert line in output
-    return output
+        assert line in done.stdout + done.stderr
+    return done.stdout
 
 
 def test_the_guide(local_bus, tmp_path):
