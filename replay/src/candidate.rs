@@ -10,6 +10,7 @@ use arqon_sdk::{Client, ConsumerOptions, Start};
 
 use crate::app::{is_live_on, record, served_queues, version_in};
 use crate::diff::compare;
+use crate::live::LiveVersions;
 use crate::pipeline::{NotRun, Plan};
 use crate::{Diff, PromoteOptions, Replay, list_operators, safety};
 
@@ -152,21 +153,25 @@ impl Candidate {
         Ok(())
     }
 
-    /// Compares a replay with the rules and the score of its source.
+    /// Compares each replay with the rules and the score of its source.
     pub(crate) async fn compare(
         &mut self,
         control: &mut Control,
-        replay: &Replay,
+        replays: &[Replay],
         options: &PromoteOptions,
         progress: ProgressFn<'_>,
     ) -> Result<(), Error> {
-        let rules = options.check_of(&replay.spec.source).diff.clone();
-        let mut diff = compare(&self.client, control, &replay.spec.name, rules, true, progress).await?;
-        diff.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
-        if self.is_release {
-            diff.add_inputs(&self.client).await?;
+        let live = LiveVersions::list(control).await?;
+        for Replay { spec, .. } in replays {
+            let rules = options.check_of(&spec.source).diff.clone();
+            let diff = compare(&self.client, control, &spec.name, &live, rules, true, progress).await;
+            let mut diff = diff.map_err(|error| error.at(&spec.source))?;
+            diff.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
+            if self.is_release {
+                diff.add_inputs(&self.client).await?;
+            }
+            self.compared.push(diff);
         }
-        self.compared.push(diff);
         Ok(())
     }
 
@@ -200,10 +205,8 @@ impl Candidate {
                 singles.insert(source, replay);
             }
         }
-        for replay in pipelines.into_values().chain(singles.into_values()) {
-            self.compare(control, replay, options, progress).await.map_err(|error| error.at(&replay.spec.source))?;
-        }
-        Ok(())
+        let newest = Vec::from_iter(pipelines.into_values().chain(singles.into_values()).cloned());
+        self.compare(control, &newest, options, progress).await
     }
 
     /// The queues on which a replay runs past jobs on this version. None if it mixes the app's versions, because that is

@@ -172,7 +172,8 @@ pub async fn diff(
     options: DiffOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
-    let mut diff = compare(client, control, name, options, false, progress).await?;
+    let live = LiveVersions::list(control).await?;
+    let mut diff = compare(client, control, name, &live, options, false, progress).await?;
     diff.add_inputs(client).await?;
     Ok(diff)
 }
@@ -182,12 +183,12 @@ pub(super) async fn compare(
     client: &Client,
     control: &mut Control,
     name: &str,
+    live: &LiveVersions,
     options: DiffOptions,
     is_for_promotion: bool,
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
     let replay = Replay::describe(control, name).await?;
-    let live = LiveVersions::list(control).await?;
     let (plan, baseline) = match Plan::of(&replay)? {
         Some(plan) => (plan, None),
         None => {
@@ -195,7 +196,7 @@ pub(super) async fn compare(
             (one_step(&replay, baseline.as_ref()), baseline)
         }
     };
-    let mut tally = Tally::new(&replay, &plan, &live, &options, is_for_promotion)?;
+    let mut tally = Tally::new(&replay, &plan, live, &options, is_for_promotion)?;
     let mut trials = None;
     if replay.spec.is_pipeline() {
         trials = Some(Box::pin(super::pipeline::read_trials(client, &mut tally)).await?);

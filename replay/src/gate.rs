@@ -10,14 +10,15 @@ mod condition;
 mod judgement;
 
 use arqon_admin::{Control, Error, ErrorKind, counted};
-use arqon_compare::ReasonKind;
-use arqon_proto::wire::ReplayPhase;
+use arqon_compare::{Decision, ReasonKind};
+use arqon_proto::wire::{AppPhase, ReplayPhase, VersionVerdict};
 use arqon_sdk::Client;
 
 use self::comparison::Compared;
 pub use self::judgement::{Finding, FindingState, Judgement, task_of};
 use crate::candidate::{Candidate, CandidateQueue};
 use crate::diff::compare;
+use crate::live::LiveVersions;
 use crate::{Diff, PromoteOptions};
 
 /// The names for no evidence and for too little. A comparison and the coverage of its source share them.
@@ -68,7 +69,8 @@ pub async fn preview_promotion(
     if !diff.replay.has_ended() || (diff.own_count == 0 && diff.groups.len() <= 1) {
         return options.judge(diff);
     }
-    match compare(client, control, &spec.name, options.check.diff.clone(), true, &|_| {}).await {
+    let live = LiveVersions::list(control).await?;
+    match compare(client, control, &spec.name, &live, options.check.diff.clone(), true, &|_| {}).await {
         Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument) => {
             let ambiguous = Finding::new(ReasonKind::NothingCompared, &spec.source, None, error.to_string());
             Ok(Judgement { findings: vec![ambiguous], ..Judgement::default() })
@@ -85,8 +87,16 @@ pub(crate) fn judge(candidate: &Candidate, options: &PromoteOptions) -> Result<J
     let mut all = Judgement::default();
     for diff in &candidate.compared {
         let one = options.judge(diff)?;
+        if one.decision() == Decision::Fail {
+            let job_count = one.job_count.min(sample_limit(diff).unwrap_or(u64::MAX));
+            all.failed_on = all.failed_on.max(Some((job_count, diff.replay.spec.source.clone())));
+        }
         all.findings.extend(one.findings);
         all.job_count += one.job_count;
+    }
+    if let Some(finding) = weaker_than_refusal(candidate).filter(|_| options.overrides.is_none()) {
+        all.findings.push(finding);
+        all.failed_on = Some((candidate.last_verdict.job_count, candidate.last_verdict.topic.clone()));
     }
     for queue in &candidate.queues {
         let count = evidence_count(candidate, &queue.topic, options);
@@ -108,6 +118,25 @@ pub(crate) fn judge(candidate: &Candidate, options: &PromoteOptions) -> Result<J
     }
     all.accept(&options.accept);
     Ok(all)
+}
+
+/// The size of a sample that has left out jobs.
+fn sample_limit(Diff { plan, .. }: &Diff) -> Option<u64> {
+    plan.selection.as_ref()?.limit_jobs.filter(|limit| plan.shape.job_count >= *limit)
+}
+
+/// The refusal of an app ends only by as many jobs of the queue that has failed, or by a release of all that are retained.
+fn weaker_than_refusal(candidate: &Candidate) -> Option<Finding> {
+    let VersionVerdict { topic, job_count, .. } = &candidate.last_verdict;
+    let diffs = candidate.compared.iter().filter(|diff| diff.replay.spec.source == *topic || diff.has_run(topic));
+    let count = match candidate.is_release {
+        true => diffs.map(|diff| sample_limit(diff).unwrap_or(u64::MAX)).min().unwrap_or(0),
+        false => diffs.map(|diff| diff.summary.counts.selected()).max().unwrap_or(0),
+    };
+    let is_refused = candidate.is_app() && candidate.last_verdict.is_refusal() && candidate.phase != AppPhase::Live;
+    let (name, jobs) = (candidate.name(), counted(job_count, "job"));
+    let message = format!("{name} was refused on {jobs} of this task, and a sample of {count} cannot end that");
+    (is_refused && count < *job_count).then(|| Finding::new(ReasonKind::Incomplete, topic, None, message))
 }
 
 /// A pipeline is checked with the options of its source, so it is no evidence for a later step that has its own.

@@ -253,12 +253,15 @@ impl Candidate {
             (None, None) if judgement?.decision() == Decision::Pass => VerdictOutcome::Passed,
             (None, None) => VerdictOutcome::Refused,
         };
+        let total = (judgement.map_or(0, |judgement| judgement.job_count), self.last_verdict.topic.clone());
+        let (job_count, topic) = judgement.and_then(|judgement| judgement.failed_on.clone()).unwrap_or(total);
         Some(VersionVerdict {
             outcome: outcome.into(),
             source: if self.is_release { VerdictSource::Release } else { VerdictSource::Promotion }.into(),
             reason,
             accepted: judgement.into_iter().flat_map(Judgement::accepted).map(str::to_owned).collect(),
-            job_count: judgement.map_or(0, |judgement| judgement.job_count),
+            job_count,
+            topic,
             ..self.last_verdict.clone()
         })
     }

@@ -149,12 +149,12 @@ pub struct WorkArgs {
     /// Release that operator together with this app, whose version it has
     #[arg(long, value_name = "NAME", requires = "operator", value_parser = super::app::parse_name)]
     app: Option<String>,
-    /// Accept the jobs of replays and load tests of that version
+    /// Accept the jobs of replays and load tests of that version [default: also with --replay-safe, otherwise no]
     #[arg(long, value_name = "WHEN", value_enum, requires = "operator")]
     replays: Option<operator::ReplayMode>,
     /// Promise that the command has no external side effects, and drives no hardware, while ARQON_JOB_EFFECTS is 0.
     /// Without it, such jobs fail
-    #[arg(long, requires = "replays")]
+    #[arg(long, requires = "operator")]
     replay_safe: bool,
     /// Treat exit code 0 as success even if the output reports an error, as in {"error": "TEXT"}
     #[arg(long)]

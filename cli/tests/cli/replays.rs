@@ -61,6 +61,8 @@ fn an_operator_without_replay_safe_runs_only_replays_that_allow_effects() {
     let printed = succeed(&mut cluster.arqon(&consume), b"");
     let results: Vec<_> = printed.lines().collect();
     assert!(results[0].contains("replay_safe is not declared") && results[1].contains("sent"), "{printed}");
+    let printed = succeed(cluster.arqon(&consume).arg("--json"), b"");
+    assert_eq!(printed.matches("arqonbus-replay-refused").count(), 1, "{printed}");
     drop(runtime);
     cluster.stop();
 }
@@ -112,7 +114,7 @@ fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let arqon = |line: &str| cluster.arqon(&line.split(' ').collect::<Vec<_>>());
     succeed(&mut arqon("topic create genesis.jobs"), b"");
-    let _old = worker(&cluster, folder.path(), "1", "replays = \"also\"\nreplay_safe = true\n");
+    let _old = worker(&cluster, folder.path(), "1", "replay_safe = true\n");
     succeed(&mut arqon("publish genesis.jobs --wait"), pictures().as_bytes());
     let _new = worker(&cluster, folder.path(), "3", "replays = \"only\"\nreplay_safe = true\n");
     let start = "replay start --source genesis.jobs --operator genesis@3 --wait --json --name";

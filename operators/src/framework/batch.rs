@@ -47,10 +47,10 @@ pub trait BatchOperator: Send + Sync + 'static {
         None
     }
 
-    /// Whether this version also takes replay jobs. By default it takes none. A batch has either live jobs or those of
-    /// one replay.
+    /// Whether this version also takes replay jobs. By default it does if it is replay-safe. A batch has either live
+    /// jobs or those of one replay.
     fn replays(&self) -> Replays {
-        Replays::No
+        if self.replay_safe() { Replays::Also } else { Replays::No }
     }
 
     /// See [`crate::Operator::replay_safe`].

@@ -39,9 +39,10 @@ pub trait Operator: Send + Sync + 'static {
         None
     }
 
-    /// Whether this version also takes replay jobs, which are past jobs run again. By default it takes none.
+    /// Whether this version also takes replay jobs, which are past jobs run again. By default it does if it is
+    /// [replay-safe](Operator::replay_safe).
     fn replays(&self) -> Replays {
-        Replays::No
+        if self.replay_safe() { Replays::Also } else { Replays::No }
     }
 
     /// Whether a replay job has no external side effects, such as email or payments, unless its replay allows them. By

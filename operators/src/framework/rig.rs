@@ -53,9 +53,9 @@ pub trait Rig: Send + Sync + 'static {
     /// The job failed, should be retried, or waits.
     fn run(&self, job: RigJob<'_>) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send;
 
-    /// Whether this version also takes replay jobs. By default it takes none.
+    /// Whether this version also takes replay jobs. By default it does if it is [replay-safe](Rig::replay_safe).
     fn replays(&self) -> Replays {
-        Replays::No
+        if self.replay_safe() { Replays::Also } else { Replays::No }
     }
 
     /// Whether it leaves the hardware alone, and has no other side effects, unless the job

@@ -104,9 +104,9 @@ pub struct ShimConfig {
     /// Time for running jobs to finish on shutdown.
     #[serde(default = "drain_ms", deserialize_with = "quantity::millis")]
     pub drain_ms: u64,
-    /// Whether jobs of replays are taken: `no`, `also`, or `only` until this version is promoted.
-    #[serde(default)]
-    pub replays: ReplayMode,
+    /// Whether jobs of replays are taken: `no`, `also`, or `only` until this version is promoted. Default: `also` with
+    /// `replay_safe`, otherwise `no`.
+    pub replays: Option<ReplayMode>,
     /// Declares that the worker has no side effects, so jobs of any replay may be sent to it.
     #[serde(default)]
     pub replay_safe: bool,
@@ -277,9 +277,6 @@ impl ShimConfig {
             _ => {}
         }
         self.final_statuses.iter().try_for_each(FinalStatus::check)?;
-        if self.replay_safe && self.replays == ReplayMode::No {
-            return invalid("replay_safe", "requires replays = \"also\" or \"only\"");
-        }
         in_range("timeout_ms", self.timeout_ms, 1, TIMEOUT_MS_MAX)?;
         in_range("max_response_bytes", self.max_response_bytes as u64, 1, max_response_bytes() as u64)?;
         in_range("retries", u64::from(self.retries), 0, u64::from(RETRIES_MAX))?;
@@ -326,10 +323,14 @@ impl ShimConfig {
         self.access().credentials()
     }
 
+    pub(crate) fn replays(&self) -> Replays {
+        self.replays.map_or(if self.replay_safe { Replays::Also } else { Replays::No }, Replays::from)
+    }
+
     /// The registration that this operator sends.
     #[must_use]
     pub fn registration(&self) -> wire::OperatorRegistration {
-        let refuses_replays = self.replays != ReplayMode::No && !self.replay_safe;
+        let refuses_replays = self.replays() != Replays::No && !self.replay_safe;
         let mut capabilities = self.capabilities.clone();
         capabilities.extend(refuses_replays.then(|| REPLAY_UNSAFE_CAPABILITY.to_owned()));
         wire::OperatorRegistration {

@@ -200,7 +200,7 @@ impl<W: Worker> ShimOperator<W> {
             rejections: Mutex::default(),
             warned_at: Mutex::default(),
             metrics: Metrics::new(),
-            replays: config.replays.into(),
+            replays: config.replays(),
             replay_safe: config.replay_safe,
         })
     }

@@ -7,7 +7,7 @@ use arqon_proto::wire::{self, AppChange, AppPhase, AppStatus, ChangeAppRequest};
 use arqon_sdk::Client;
 use serde_json::{Value, json};
 
-use super::status::{document, is_live_on, record, summary, version_in};
+use super::status::{document, is_live_on, record, record_of, summary, version_in};
 use crate::candidate::Candidate;
 use crate::promote::Admission;
 use crate::{Judgement, PromoteError, PromoteOptions, evidence_warnings, gate};
@@ -203,8 +203,8 @@ pub async fn undo(control: &mut Control, app: &str, version: Option<&str>) -> Re
         return Err(Error::failed(format!("{app}@{newest} is already undone, and nothing changed{further}")));
     }
     Ok(Change::new(response, |status, version| match version_in(status, AppPhase::Live) {
-        _ if status.verdict(version).is_some_and(|it| it.is_refusal() && it.source() == wire::VerdictSource::Undo) => {
-            format!("{app}@{version} was not promoted, and is now refused; a running release will not make it live")
+        _ if status.verdict(version).is_some() && !record_of(status, version).is_some_and(|it| it.rolled_back) => {
+            format!("{app}@{version} was not live, and is now refused; a running release will not make it live")
         }
         Some(live) => format!("{app}@{version} is undone; {app}@{} is live", live.version),
         None => format!(

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use arqon_admin::{Connector, Error, Progress, ProgressFn, counted};
 use arqon_compare::Decision;
-use arqon_proto::wire::{AppPhase, AppStatus, AppVersion, AppVersionStatus};
+use arqon_proto::wire::{AppPhase, AppStatus, AppVersionStatus};
 use tokio::time::{Instant, sleep};
 
 pub use self::stop::Stop;
 use super::Change;
 use super::replays::delete_superseded;
 use super::sample::{SampleSettings, Sampler};
-use super::status::{describe, has_workers, record, require_known, served_queues, version_in};
+use super::status::{describe, has_workers, record, record_of, require_known, served_queues, version_in};
 use crate::candidate::Candidate;
 use crate::pipeline::Plan;
 use crate::{CanaryOptions, Diff, Judgement, PromoteOptions, Replay, safety};
@@ -64,10 +64,6 @@ pub struct Release<'a> {
     /// if they were removed, so that one command can confirm everything.
     unconfirmed: Vec<String>,
     judgement: Option<Judgement>,
-}
-
-fn record_of<'a>(app: &'a AppStatus, version: &str) -> Option<&'a AppVersion> {
-    app.versions.iter().map(record).find(|it| it.version == version)
 }
 
 /// Runs `work`, and says meanwhile that the release waits for `what`.
@@ -275,10 +271,8 @@ impl<'a> Release<'a> {
             let mut control = self.connect.control().await?;
             let (candidate, options) = (&mut self.candidate, &self.settings.promotion);
             let comparisons = async {
-                for replay in &replays {
-                    // The report has the warnings.
-                    candidate.compare(&mut control, replay, options, &|_| {}).await?;
-                }
+                // The report has the warnings.
+                candidate.compare(&mut control, &replays, options, &|_| {}).await?;
                 candidate.decide(&mut control, options, self.progress).await
             };
             self.judgement = Some(waiting_for("the comparison of the results", self.progress, comparisons).await?);

@@ -57,6 +57,10 @@ pub(crate) fn record(version: &AppVersionStatus) -> &AppVersion {
     version.record.as_ref().unwrap_or(&NONE)
 }
 
+pub(crate) fn record_of<'a>(app: &'a AppStatus, version: &str) -> Option<&'a AppVersion> {
+    app.versions.iter().map(record).find(|it| it.version == version)
+}
+
 /// The app's live version, or its canary.
 pub fn version_in(app: &AppStatus, phase: AppPhase) -> Option<&AppVersion> {
     app.versions.iter().map(record).find(|it| it.phase() == phase)

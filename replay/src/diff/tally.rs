@@ -83,8 +83,10 @@ pub(crate) struct Tally<'a> {
     pub found: Found,
     live: &'a LiveVersions,
     baseline_mismatch_count: usize,
-    /// Jobs that the live version has recorded as successes, and that now fail in both versions.
-    outage_count: u64,
+    /// Recorded successes that now fail in both versions: those of earlier versions, and those of the live one.
+    outage_counts: [u64; 2],
+    /// The other successes of the live version.
+    intact_count: u64,
     diverged_at: HashMap<Job, String>,
     /// The jobs that belong to no group, because retention has removed their inputs.
     expired: HashSet<Job>,
@@ -111,7 +113,8 @@ impl<'a> Tally<'a> {
             found: Found { steps: [(plan.shape.source.clone(), StepCoverage::default())].into(), ..Found::default() },
             live,
             baseline_mismatch_count: 0,
-            outage_count: 0,
+            outage_counts: [0; 2],
+            intact_count: 0,
             diverged_at: HashMap::new(),
             expired: HashSet::new(),
         })
@@ -177,9 +180,11 @@ impl<'a> Tally<'a> {
         if rerun.is_none() && !producers.iter().all(|producer| self.has_baseline_of(producer)) {
             self.baseline_mismatch_count += usize::from(self.comparison.forget_baseline(job));
         }
-        let is_live_success = is_live && !has_failed && !producers.iter().any(|producer| producer.is_own);
+        let is_success = !has_failed && !producers.iter().any(|producer| producer.is_own);
+        let is_live_success = is_live && is_success;
         let class = self.compare(job, reference, is_live_success).map_err(Error::failed)?;
-        self.outage_count += u64::from(is_live_success && class == Some(Class::BothFailed));
+        self.outage_counts[usize::from(is_live)] += u64::from(is_success && class == Some(Class::BothFailed));
+        self.intact_count += u64::from(is_live_success && class != Some(Class::BothFailed));
         self.count_steps(job, reference, class);
         Ok(())
     }
@@ -289,14 +294,17 @@ impl<'a> Tally<'a> {
         self.warn(self.found.own_count, &format!("had results of {operator} itself, which a promotion ignores"));
         self.warn(self.found.not_live_count, "had results of a retired or rolled-back version, and did not count");
         self.warn(self.baseline_mismatch_count, "had no baseline, because it ran on another version than the original");
-        self.warn(self.outage_count as usize, "had succeeded, but failed in both versions now, and did not count");
+        // If a quarter of the jobs are intact successes of the live version, the earlier ones only have outdated inputs.
+        let [earlier, live] = self.outage_counts;
+        let outage_count = live + if 3 * self.intact_count >= earlier { 0 } else { earlier };
+        self.warn(outage_count as usize, "had succeeded, but failed in both versions now, and did not count");
         if self.options.score.is_none() {
             self.warn(self.found.labelled_count, "had expected values, which only a score uses; pass --score");
         }
         if !self.replay.has_ended() {
             self.found.warnings.push("the replay is not done yet; these are partial results".to_owned());
         }
-        let Self { comparison, mut found, diverged_at, mut expired, outage_count, .. } = self;
+        let Self { comparison, mut found, diverged_at, mut expired, .. } = self;
         let (mut summary, mut jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
         // Without noise, the groups are not tested.
         expired.retain(|_| !summary.verdict.paths.is_empty());

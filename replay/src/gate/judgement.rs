@@ -40,6 +40,8 @@ pub struct Judgement {
     pub findings: Vec<Finding>,
     /// The jobs that were compared.
     pub job_count: u64,
+    /// The jobs and the source of the largest replay that fails.
+    pub failed_on: Option<(u64, String)>,
     /// For each queue of the version, the jobs that succeeded on it and are evidence.
     pub coverage: BTreeMap<String, u64>,
 }

@@ -63,7 +63,7 @@ pub async fn promote(
         if replay.spec.is_pipeline() {
             return Err(Error::failed(format!("cannot promote {name}: {PIPELINE_REFUSAL}")).into());
         }
-        candidate.compare(control, &replay, &options, progress).await?;
+        candidate.compare(control, &[replay], &options, progress).await?;
     }
     let Admission { mut queues, verdict } = candidate.admit(control, &options, progress).await?;
     let promotion = running.map(|it| it.promotion().clone()).or_else(|| queues.pop()).unwrap_or(target);

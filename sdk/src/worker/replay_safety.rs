@@ -1,6 +1,6 @@
 //! Keeps replayed jobs away from a worker that has not declared itself free of side effects.
 
-use arqon_proto::Outcome;
+use arqon_proto::{Outcome, provenance::REPLAY_REFUSED_HEADER};
 
 use super::job::Job;
 use crate::event::NewEvent;
@@ -16,7 +16,7 @@ pub(super) fn refuse_unsafe(jobs: &mut Vec<Job>) {
 }
 
 async fn refuse(job: Job) {
-    let result = NewEvent::new(REFUSAL).outcome(Outcome::Failed);
+    let result = NewEvent::new(REFUSAL).outcome(Outcome::Failed).header(REPLAY_REFUSED_HEADER, "undeclared");
     if let Err(error) = job.complete(&job.shared().results_topic, result).await {
         tracing::warn!(?job, %error, "cannot store the refusal of a replayed job");
         // Dropping the job would return it without using an attempt, and it would come back forever.

@@ -131,8 +131,19 @@ impl Change<'_> {
         topics.iter().try_for_each(|topic| authorize(self.session, &Need::Topic(Verb::Admin, topic)))
     }
 
-    /// Refuses a version that is not promoted yet, so that a release that is under way cannot make it live.
-    fn add_refusal(&self, command: &mut wire::ChangeAppCommand) -> Result<(), Error> {
+    /// Refuses the version that is undone, so that a release that is under way cannot make it live, and no earlier pass or
+    /// override can.
+    fn add_refusal(&self, version: &AppVersion, command: &mut wire::ChangeAppCommand) -> Result<(), Error> {
+        let Some(queue) = version.queues.first().filter(|_| self.keeps_verdicts()) else { return Ok(()) };
+        let mut refusal = VersionVerdict { reason: command.reason.clone(), ..Default::default() };
+        refusal.set_outcome(VerdictOutcome::Refused);
+        refusal.set_source(VerdictSource::Undo);
+        command.verdict = Some(self.api.checked_verdict(self.session, refusal, queue)?);
+        Ok(())
+    }
+
+    /// The named version, which is not in the app's record.
+    fn unpromoted(&self) -> Result<AppVersion, Error> {
         let name = &self.request.version;
         if name.is_empty() {
             let app = &self.app.name;
@@ -141,22 +152,22 @@ impl Change<'_> {
         }
         let version = self.workers.version(name);
         authorize_queues(self.session, &version.queues)?;
-        let queue = version.queues.first().ok_or_else(|| not_found("version", name))?;
+        if version.queues.is_empty() {
+            return Err(not_found("version", name));
+        }
         self.state.require_feature(Feature::Verdicts)?;
-        let mut refusal = VersionVerdict { reason: command.reason.clone(), ..Default::default() };
-        refusal.set_outcome(VerdictOutcome::Refused);
-        refusal.set_source(VerdictSource::Undo);
-        command.verdict = Some(self.api.checked_verdict(self.session, refusal, queue)?);
-        command.version = Some(AppVersion { version: name.clone(), ..Default::default() });
-        Ok(())
+        Ok(version)
     }
 
     async fn add_undo(&self, command: &mut wire::ChangeAppCommand) -> Result<(), Error> {
         let name = &self.request.version;
         command.reason = format!("undone by {:?}", truncated(&self.session.subject, limits::NAME_SIZE_MAX));
         // If the newest version has just been rolled back, the one before it is not meant.
-        let undone = if name.is_empty() { self.app.versions.last() } else { self.app.version(name) };
-        let Some(undone) = undone else { return self.add_refusal(command) };
+        let recorded = if name.is_empty() { self.app.versions.last() } else { self.app.version(name) };
+        let undone = recorded.cloned().map_or_else(|| self.unpromoted(), Ok)?;
+        if !name.is_empty() || matches!(undone.phase(), AppPhase::Live | AppPhase::Canary) {
+            self.add_refusal(&undone, command)?;
+        }
         if let Some(earlier) = self.app.version(&undone.replaces).filter(|_| undone.phase() == AppPhase::Live) {
             self.check_approvals(earlier)?;
         }
@@ -188,11 +199,16 @@ impl Change<'_> {
         let mut status = status::describe(after, &app, self.workers);
         status::retain_visible(&mut status, self.session);
         let claims = |state: &MetadataState| state.claimed_queues(&app.tenant, &app.name);
+        // A repeated undo only renews its refusal.
+        let outcomes = |state: &MetadataState| {
+            let own = state.verdicts_of(&app.tenant).iter().filter(|it| it.app == app.name);
+            BTreeSet::from_iter(own.map(|it| (it.version.clone(), it.outcome, it.source)))
+        };
         wire::ChangeAppResponse {
             app: Some(status),
             changed: after.apps() != self.state.apps()
                 || after.canaries() != self.state.canaries()
-                || after.verdicts_of(&app.tenant) != self.state.verdicts_of(&app.tenant)
+                || outcomes(after) != outcomes(self.state)
                 || claims(after) != claims(self.state),
             version: command.version.as_ref().map(|it| it.version.clone()).unwrap_or_default(),
             unserved: status::unserved(&app, self.workers, topics),

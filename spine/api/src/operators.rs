@@ -185,6 +185,5 @@ pub(super) fn live_operators(
     tenant: &str,
     is_match: impl Fn(&wire::OperatorRegistration) -> bool,
 ) -> Vec<wire::OperatorStatus> {
-    let all = operators.list(tenant).into_iter();
-    all.filter(|operator| operator.live && operator.registration.as_ref().is_some_and(&is_match)).collect()
+    operators.list_where(tenant, is_match).into_iter().filter(|operator| operator.live).collect()
 }

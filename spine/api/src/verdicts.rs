@@ -30,12 +30,17 @@ impl OperatorApi {
         request: wire::RecordVerdictRequest,
     ) -> Result<VersionVerdict, Error> {
         authorize(session, &request)?;
-        let asked = request.verdict.ok_or_else(|| invalid("verdict", "the verdict is missing"))?;
+        let mut asked = request.verdict.ok_or_else(|| invalid("verdict", "the verdict is missing"))?;
         let metadata = &self.router.metadata;
         metadata.refresh().await;
         let queues = self.queues_of(session, &asked);
         queues.iter().try_for_each(|queue| authorize(session, &Need::Topic(Verb::Admin, &queue.topic)))?;
-        let queue = queues.first().ok_or_else(|| not_found("version", &asked.name()))?;
+        // A refusal counts the jobs of the queue that it names.
+        let named = queues.iter().find(|queue| queue.topic == asked.topic);
+        if named.is_none() && asked.is_refusal() {
+            asked.job_count = 0;
+        }
+        let queue = named.or(queues.first()).ok_or_else(|| not_found("version", &asked.name()))?;
         if asked.outcome() == VerdictOutcome::Hotfix {
             return Err(invalid("outcome", "only a promotion can be a hotfix"));
         }

@@ -149,12 +149,17 @@ impl MetadataState {
         let mut app = self.app_or_empty(&command.tenant, &command.app);
         // On a copy, because any queue may refuse.
         let mut next = self.clone();
-        if let Some(verdict) = &command.verdict {
-            next.record_verdict(verdict.clone())?;
+        let recorded = command.verdict.clone().map_or(Ok(()), |verdict| next.record_verdict(verdict));
+        let is_serving =
+            app.version(&version.version).is_some_and(|it| matches!(it.phase(), AppPhase::Live | AppPhase::Canary));
+        // Nothing may keep a bad version live.
+        if !(is_serving && command.change() == AppChange::Undo) {
+            recorded?;
         }
         match command.change() {
             AppChange::Promote => next.promote_app(&mut app, &version, command)?,
             AppChange::Canary => next.set_app_canary(&mut app, &version, command)?,
+            AppChange::Undo if !is_serving && command.verdict.is_some() => {}
             AppChange::Undo => next.undo_app(&mut app, &version.version, command)?,
             AppChange::Forget => {
                 app.versions.clear();
@@ -332,10 +337,11 @@ impl MetadataState {
         }
     }
 
-    /// If the canary `id` has just been aborted, aborts those on the other queues of its app.
-    pub(super) fn roll_back_app_of(&mut self, id: u64) {
-        let aborted = self.canaries.iter().find(|it| it.id == id && it.is_aborted() && !it.promotion().app.is_empty());
-        let Some(aborted) = aborted.cloned() else { return };
+    /// Aborts the canaries on the other queues of the app of `aborted`, if it has one.
+    pub(super) fn roll_back_app_of(&mut self, aborted: &Canary) {
+        if aborted.promotion().app.is_empty() {
+            return;
+        }
         let mut app = self.app_or_empty(&aborted.tenant, &aborted.promotion().app);
         let reason = format!("on {}, {}", aborted.promotion().topic, aborted.reason);
         self.abort_app_canary(&mut app, aborted.phase(), &reason, aborted.ended_ms);

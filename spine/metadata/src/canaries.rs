@@ -125,11 +125,14 @@ impl MetadataState {
         }
         self.check_canary_start(tenant, promotion, command.retry_of)?;
         let limits = Some(complete_limits(new.limits, None)?);
-        let of_tenant = || self.canaries.iter().filter(|known| known.tenant == *tenant);
+        // One app may need as many as the limit allows, so each has a limit of its own.
+        let shares_limit = |known: &Promotion| known.app == promotion.app || self.format() < Feature::Verdicts.format();
+        let counted =
+            || self.canaries.iter().filter(|known| known.tenant == *tenant && shares_limit(known.promotion()));
         let mut replaced = self.canary(tenant, promotion).map(|known| known.id);
-        if replaced.is_none() && of_tenant().count() >= CANARY_COUNT_MAX {
+        if replaced.is_none() && counted().count() >= CANARY_COUNT_MAX {
             // An aborted canary keeps live jobs from its version, so completed ones go first.
-            let oldest = of_tenant().filter(|known| !known.is_running()).min_by_key(|known| known.is_aborted());
+            let oldest = counted().filter(|known| !known.is_running()).min_by_key(|known| known.is_aborted());
             let full = || invalid("promotion", format!("the limit of {CANARY_COUNT_MAX} running canaries is reached"));
             replaced = Some(oldest.ok_or_else(full)?.id);
         }
@@ -156,7 +159,10 @@ impl MetadataState {
                 (canary.hung, canary.ended_ms) = (hung, time_ms);
             }
         });
-        self.roll_back_app_of(id);
+        if let Some(aborted) = self.canaries.iter().find(|it| it.id == id && it.is_aborted()).cloned() {
+            self.end_override(&aborted.tenant, aborted.promotion());
+            self.roll_back_app_of(&aborted);
+        }
         Ok(())
     }
 

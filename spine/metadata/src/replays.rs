@@ -404,7 +404,9 @@ impl MetadataState {
             let topic = &promotion.topic;
             let missing = || invalid("operator", format!("no version of {operator:?} was promoted on {topic:?}"));
             let undone = self.replays.promotions.remove(last.ok_or_else(missing)?);
-            self.forget_canaries_of(&command.tenant, &undone.promotion.unwrap_or_default());
+            let undone = undone.promotion.unwrap_or_default();
+            self.forget_canaries_of(&command.tenant, &undone);
+            self.end_override(&command.tenant, &undone);
             return Ok(());
         }
         if self.topic(&command.tenant, &promotion.topic).is_none() {

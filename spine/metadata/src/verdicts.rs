@@ -3,8 +3,9 @@
 //! | Stored verdict | A new refusal | A pass | A hotfix | An override |
 //! |---|---|---|---|---|
 //! | none, or no refusal | replaces it | replaces it | replaces it | replaces it |
-//! | a refusal | replaces it, unless it is weaker | replaces it, unless it is weaker or began earlier | is rejected | replaces it |
+//! | a refusal | replaces it, unless it is weaker | replaces it, unless it is weaker or began earlier | is rejected | replaces it, unless an undo came after it began |
 //!
+//! The undo of an app's version is a refusal, and any other rollback ends an override.
 //! No limit ever removes a refusal.
 
 #[cfg(test)]
@@ -116,11 +117,14 @@ impl MetadataState {
             return Ok(());
         }
         if let Some(refusal) = known.filter(|known| known.is_refusal()) {
+            let refusal_is_undo = refusal.source() == VerdictSource::Undo;
             match new.outcome() {
-                VerdictOutcome::Overridden => {}
+                VerdictOutcome::Overridden if new.number >= refusal.number || !refusal_is_undo => {
+                    new.job_count = new.job_count.max(refusal.job_count);
+                }
                 VerdictOutcome::Passed if new.outweighs(refusal) && new.number >= refusal.number => {}
                 VerdictOutcome::Refused if new.source() == VerdictSource::Undo => {
-                    new.job_count = refusal.job_count;
+                    (new.topic, new.job_count) = (refusal.topic.clone(), refusal.job_count);
                 }
                 VerdictOutcome::Refused if new.outweighs(refusal) => {}
                 VerdictOutcome::Refused => return Ok(()),
@@ -144,6 +148,20 @@ impl MetadataState {
         fit(&mut verdicts)?;
         self.verdicts.set(&tenant, verdicts);
         Ok(())
+    }
+
+    /// Refuses a version again that an override has let through, once it is rolled back.
+    pub(super) fn end_override(&mut self, tenant: &str, promotion: &Promotion) {
+        let known = self.verdict(tenant, &VersionVerdict::of_promotion(promotion));
+        let Some(known) = known.filter(|known| known.outcome() == VerdictOutcome::Overridden) else { return };
+        let mut refusal = VersionVerdict { reason: "rolled back after an override".to_owned(), ..known.clone() };
+        refusal.set_outcome(VerdictOutcome::Refused);
+        if !refusal.app.is_empty() {
+            // Its count may be the total of all queues.
+            (refusal.source, refusal.job_count) = (VerdictSource::Undo.into(), 0);
+        }
+        // Nothing may keep a bad version live.
+        _ = self.record_verdict(refusal);
     }
 
     /// Adds a refusal from a backup, unless the version has a newer verdict.

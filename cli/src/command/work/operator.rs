@@ -11,6 +11,8 @@ use crate::Failure;
 /// The values of `--replays`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum ReplayMode {
+    /// Live jobs only
+    No,
     /// Also replay jobs, when no live jobs are waiting
     Also,
     /// Replay jobs only, until this version is promoted
@@ -19,7 +21,8 @@ pub(super) enum ReplayMode {
 
 pub(super) fn replays(args: &WorkArgs) -> Replays {
     match args.replays {
-        None => Replays::No,
+        None if args.replay_safe => Replays::Also,
+        None | Some(ReplayMode::No) => Replays::No,
         Some(ReplayMode::Also) => Replays::Also,
         Some(ReplayMode::Only) => Replays::Only,
     }
@@ -35,7 +38,7 @@ pub(super) fn registration(args: &WorkArgs, is_exclusive: bool) -> Result<Option
         }
         None => return Ok(None),
     };
-    let refuses_replays = args.replays.is_some() && !args.replay_safe;
+    let refuses_replays = replays(args) != Replays::No && !args.replay_safe;
     let mut capabilities = args.labels.clone();
     capabilities.extend(refuses_replays.then(|| REPLAY_UNSAFE_CAPABILITY.to_owned()));
     let registration = wire::OperatorRegistration {

@@ -42,7 +42,9 @@ impl Release<'_> {
     /// # Errors
     /// The version was undone or rolled back, or another release has replaced it.
     pub fn require_current(&self, app: &AppStatus) -> Result<(), Stop> {
-        let Some(own) = record_of(app, &self.candidate.version) else { return Ok(()) };
+        let Some(own) = record_of(app, &self.candidate.version).filter(|it| it.phase() != AppPhase::Live) else {
+            return Ok(());
+        };
         let (name, retry) = (self.candidate.name(), self.retry_command());
         let undo = app.verdict(&own.version).filter(|it| it.is_refusal() && it.source() == VerdictSource::Undo);
         if let Some(reason) = own.rolled_back.then_some(&own.reason).or(undo.map(|it| &it.reason)) {

@@ -189,6 +189,8 @@ def test_no_pipeline_is_lost_or_changes_its_version_unless_that_is_rolled_back()
             cluster.kill_leader("parse.jobs")
             assert cluster.app("undo", "search@2")["live"] == "1"
             search.submit().result(TIMEOUT)
+        cluster.kill_leader()
+        eventually(lambda: cluster.version("2")["verdict"]["outcome"] == "refused")
         check_pipelines(search, {version: cluster.version(version)["since_ms"] for version in "23"})
 
 

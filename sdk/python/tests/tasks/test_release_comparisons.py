@@ -109,16 +109,33 @@ def test_results_that_the_live_version_does_not_reproduce_need_a_baseline(desk):
     assert list(desk.refused(define)["reasons"]) == ["baseline_needed"]
 
 
-def test_jobs_that_fail_on_both_versions_during_an_outage_are_no_evidence(desk):
+@pytest.mark.parametrize("successors", [[], ["1b"]])
+def test_jobs_that_fail_on_both_versions_during_an_outage_are_no_evidence(desk, successors):
     down = set()
 
     def define(task, version):
         return task("fetch", retries=0)(lambda n=0: 1 // (n not in down))
 
     desk.go_live(define)
+    for version in successors:
+        desk.deploy(define, version)
+        assert desk.release(version)[0] == 0
     down.update(range(9))
     report = desk.refused(define)
     assert (report["summary"]["counts"]["both_failed"], list(report["reasons"])) == (9, ["outage"])
+
+
+def test_jobs_with_outdated_inputs_are_no_outage(desk):
+    def define(task, version):
+        return task("fetch", retries=0)(lambda n=0: 1 // (version == "1" or n >= 12))
+
+    desk.go_live(define)
+    desk.deploy(define, "2")
+    assert desk.release("2", "--hotfix=the inputs have changed")[0] == 0
+    desk.source.map(range(12, 16), progress=False).results()
+    desk.deploy(define, "3")
+    code, document = desk.release("3")
+    assert (code, document["reports"][0]["summary"]["counts"]["both_failed"]) == (0, 12)
 
 
 def test_dead_lettered_jobs_are_compared(desk):

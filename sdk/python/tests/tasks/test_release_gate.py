@@ -100,3 +100,63 @@ def test_a_hotfix_runs_no_replay_and_needs_an_override_after_a_refusal(desk):
     command = shlex.split(document["next"].split("`")[-2])
     assert command[-4:] == ["--hotfix", "it's urgent", "--override", f"{desk.name}@3"]
     assert desk.arqon(*command[1:], "--wait=0s")[0] == 0
+
+
+def test_an_undo_ends_an_override(desk):
+    go_live(desk, lambda n: n)
+    start(desk, "2", answer=lambda n: -1)
+    name = f"{desk.name}@2"
+    assert desk.release("2")[0] == 3
+    assert desk.release("2", f"--override={name}")[0] == 0
+    assert f"{name} is undone" in desk.local.run("app", "undo", desk.name)
+    code, _, errors = desk.arqon("app", "promote", name, f"--without-replay={desk.name}-answer.jobs")
+    assert (code, f"{name} was refused" in errors) == (1, True), errors
+    assert desk.release("2", "--retry", "--hotfix=outage")[0] == 3
+    assert desk.release("2", "--retry", f"--accept={desk.name}-answer:result")[0] == 0
+
+
+@pytest.mark.parametrize("was_undone", [False, True])
+def test_an_undo_stops_the_release_of_a_version_that_was_live_before(desk, was_undone):
+    undone = []
+
+    def undoing(n):
+        if undone and n == 0:
+            desk.local.run("app", "undo", undone.pop())
+        return n
+
+    go_live(desk, undoing)
+    start(desk, "2", answer=undoing)
+    assert desk.release("2")[0] == 0
+    if was_undone:
+        desk.local.run("app", "undo", desk.name)
+    live, former = "12" if was_undone else "21"
+    undone.append(f"{desk.name}@{former}")
+    assert (desk.release(former, "--retry")[0], desk.status(live)["phase"], undone) == (3, "live", [])
+    assert desk.release(former, "--retry")[0] == 0
+
+
+def test_more_jobs_of_another_queue_end_no_refusal(desk):
+    go_live(desk, lambda n: n, other=lambda n: n)
+    app = start(desk, "2", answer=lambda n: min(n, 2), other=lambda n: n)
+    name, answer = f"{desk.name}@2", f"{desk.name}-answer"
+    desk.local.run("app", "replay", name)
+    assert desk.arqon("app", "promote", name)[0] != 0
+    app.tasks[f"{desk.name}-other"].map(range(9), progress=False).results()
+    desk.local.run("app", "replay", name, f"--skip={answer}.jobs")
+    assert "was refused on 4 jobs" in desk.arqon("app", "promote", name, f"--without-replay={answer}.jobs")[2]
+    desk.local.run("app", "promote", name, f"--accept={answer}:result")
+
+
+def test_a_smaller_sample_ends_a_refusal_only_if_it_has_all_jobs(desk):
+    go_live(desk, lambda n: n)
+    wrong = {0}
+    start(desk, "2", answer=lambda n: -1 if n in wrong else n)
+    assert desk.release("2")[0] == 3
+    wrong.clear()
+    desk.write_file("sample = 1")
+    code, document = desk.release("2", "--retry")
+    assert (code, "refused on 4 jobs" in document["reason"]) == (1, True), document
+    desk.write_file("")
+    desk.local.run("topic", "trim", f"{desk.name}-answer.jobs", "--partition=0", "--before=2", "--yes")
+    code, document = desk.release("2", "--retry")
+    assert (code, document["coverage"]) == (0, {f"{desk.name}-answer.jobs": 2}), document

@@ -148,3 +148,49 @@ def test_an_app_that_is_too_large_to_release_does_not_start():
         app.task(name=f"large{number}")(lambda: None)
     with pytest.raises(Invalid, match="201 tasks, the limit of a release is 200"):
         app.start()
+
+
+def test_a_baseline_runs_the_jobs_of_earlier_versions_on_the_live_one(desk):
+    second = []
+    go_live(desk, lambda n: n, range(20))
+    start(desk, "2", recording(second))
+    assert desk.release("2")[0] == 0
+    second.clear()
+    desk.write_file("baseline = true")
+    start(desk, "3", lambda n: min(n, 14))
+    code, document = desk.release("3")
+    assert (code, counts(document)["changed"], len(second)) == (3, 5, 40)
+    start(desk, "4", lambda n: n)
+    assert desk.release("4")[0] == 0
+
+
+@pytest.mark.full
+def test_a_release_does_without_live_workers_that_stop_during_it(desk):
+    live = go_live(desk, lambda n: n, range(4))
+
+    def stopping(n):
+        if n == 3:
+            live.app.stop()
+        return min(n, 2)
+
+    start(desk, "2", stopping)
+    code, document = desk.release("2")
+    assert (code, counts(document)["equal"], counts(document)["changed"]) == (3, 3, 1)
+
+
+def test_commands_that_are_replay_safe_accept_replays_by_default(desk):
+    queue = f"{desk.name}-rate.jobs"
+    desk.bus.create_topic(queue)
+
+    def release(version, command):
+        flags = [f"--operator={desk.name}-rate@{version}", f"--app={desk.name}", "--replay-safe", f"--exec={command}"]
+        worker = desk.stack.enter_context(desk.spawn("work", queue, "--group=g", *flags))
+        desk.stack.callback(worker.terminate)
+        wait_until(lambda: desk.status(version)["queues"])
+        return desk.release(version, f"--queue={queue}")
+
+    assert release("1", "cat")[0] == 0
+    desk.bus.submit(queue, {"n": 1}).result(TIMEOUT)
+    assert release("2", "cat")[0] == 0
+    code, document = release("3", "tr 1 2")
+    assert (code, counts(document)["changed"]) == (3, 1)

@@ -83,8 +83,18 @@ impl Operators {
 
     /// All operators of `tenant`, by id.
     pub fn list(&self, tenant: &str) -> Vec<wire::OperatorStatus> {
+        self.list_where(tenant, |_| true)
+    }
+
+    /// Those of them whose registration matches.
+    pub fn list_where(
+        &self,
+        tenant: &str,
+        is_match: impl Fn(&wire::OperatorRegistration) -> bool,
+    ) -> Vec<wire::OperatorStatus> {
         self.lock()
             .of_tenant(tenant)
+            .filter(|(_, entry)| is_match(&entry.registration))
             .map(|(_, entry)| wire::OperatorStatus {
                 registration: Some(entry.registration.clone()),
                 live: entry.live,

@@ -219,6 +219,17 @@ fn a_refused_version_gets_no_promotion_or_canary_until_its_app_is_forgotten() {
 }
 
 #[test]
+fn a_rollback_ends_an_override() {
+    let mut state = state_with_verdicts();
+    let verdict = Some(verdict("2", VerdictOutcome::Overridden));
+    change(&mut state, ChangeAppCommand { verdict, ..command(AppChange::Canary, "2", "1", &QUEUES) }).unwrap();
+    let (id, phase) = (state.canaries()[0].id, CanaryPhase::RolledBack.into());
+    let rollback = wire::UpdateCanaryCommand { tenant: "acme".into(), id, phase, ..Default::default() };
+    run(&mut state, Command::UpdateCanary(rollback)).unwrap();
+    assert!(state.verdicts_of("acme")[0].is_refusal());
+}
+
+#[test]
 fn a_hotfix_ends_every_drain() {
     let mut state = state_with_verdicts();
     promote(&mut state, "2", "1").unwrap();

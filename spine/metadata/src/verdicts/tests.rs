@@ -80,7 +80,22 @@ fn a_pass_ends_no_refusal_that_came_after_its_check_began() {
     run(&mut state, Command::RecordVerdict(verdict("2", (Refused, Undo, 0)))).unwrap();
     let pass = |number| Command::RecordVerdict(VersionVerdict { number, ..verdict("2", (Passed, Release, 50)) });
     assert_eq!(run(&mut state, pass(1)).unwrap_err().kind, ErrorKind::Unready(Unready::Refused));
+    let overridden = VersionVerdict { number: 1, ..verdict("2", (Overridden, Release, 50)) };
+    run(&mut state, Command::RecordVerdict(overridden)).unwrap_err();
     run(&mut state, pass(2)).unwrap();
+}
+
+#[test]
+fn the_undo_of_an_operator_ends_its_override() {
+    let mut state = state(Feature::Verdicts.format());
+    for step in [(Refused, ByPromotion, 50), (Overridden, ByPromotion, 1)] {
+        run(&mut state, Command::RecordVerdict(verdict("2", step))).unwrap();
+    }
+    for undo in [false, true] {
+        let command = wire::PromoteCommand { tenant: "acme".into(), promotion: Some(promotion("2")), undo };
+        run(&mut state, Command::Promote(command)).unwrap();
+    }
+    assert_eq!((is_refused(&state, "2"), state.verdicts_of("acme")[0].job_count), (true, 50));
 }
 
 #[test]
