@@ -10,7 +10,16 @@ use bytes::Bytes;
 use uuid::Builder;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::error::Error;
+use crate::{error::Error, limits::LARGE_PAYLOAD_SIZE_MAX};
+
+/// Checks the size of a payload that travels as an artifact.
+pub(crate) fn check_large_size(size: u64) -> Result<(), Error> {
+    if size <= LARGE_PAYLOAD_SIZE_MAX {
+        return Ok(());
+    }
+    let reason = format!("has {size} bytes, the limit is {LARGE_PAYLOAD_SIZE_MAX}; attach it as an artifact");
+    Err(Error::invalid("payload", reason))
+}
 
 /// A consumed event, assembled from the batch header, broker metadata and the record. Fields common to a topic or
 /// batch are shared, and the payload and key point into the receive buffer.

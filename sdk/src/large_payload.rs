@@ -4,9 +4,9 @@
 //! it so that it is retained with the event.
 
 #[cfg(feature = "artifacts")]
-pub(crate) use self::with_artifacts::{check_size, renew_artifacts, resolve, store};
+pub(crate) use self::with_artifacts::{renew_artifacts, resolve, store};
 #[cfg(not(feature = "artifacts"))]
-pub(crate) use self::without_artifacts::{check_size, renew_artifacts, resolve, store};
+pub(crate) use self::without_artifacts::{renew_artifacts, resolve, store};
 
 #[cfg(feature = "artifacts")]
 mod with_artifacts {
@@ -18,24 +18,15 @@ mod with_artifacts {
     use crate::{
         artifacts::{Artifact, ArtifactReader, ArtifactWriter, REUSE_AGE_MS_MAX, now_ms, topic::ArtifactTopic},
         error::Error,
-        event::{Event, NewEvent},
-        limits::LARGE_PAYLOAD_SIZE_MAX,
+        event::{Event, NewEvent, check_large_size},
         session::Session,
         transport::router::Router,
     };
 
-    pub(crate) fn check_size(size: u64) -> Result<(), Error> {
-        if size <= LARGE_PAYLOAD_SIZE_MAX {
-            return Ok(());
-        }
-        let reason = format!("has {size} bytes, the limit is {LARGE_PAYLOAD_SIZE_MAX}; attach it as an artifact");
-        Err(Error::invalid("payload", reason))
-    }
-
     /// Moves the payload of a job for `topic` to an artifact. Equal content is uploaded once.
     pub(crate) async fn store(session: Session, topic: Arc<str>, mut job: NewEvent) -> Result<NewEvent, Error> {
         let payload = std::mem::take(&mut job.payload);
-        check_size(payload.len() as u64)?;
+        check_large_size(payload.len() as u64)?;
         let artifacts = ArtifactTopic::open(&session, &topic).await?;
         let mut sha256 = [0; 32];
         sha256.copy_from_slice(digest(&SHA256, &payload).as_ref());
@@ -52,10 +43,10 @@ mod with_artifacts {
 
     async fn download(router: Arc<Router>, name: &str) -> Result<Vec<u8>, Error> {
         let mut reader = ArtifactReader::open(router, &name.parse::<Artifact>()?).await?;
-        check_size(reader.size())?;
+        check_large_size(reader.size())?;
         let mut payload = Vec::with_capacity(reader.size() as usize);
         while let Some(chunk) = reader.next().await? {
-            check_size((payload.len() + chunk.len()) as u64)?;
+            check_large_size((payload.len() + chunk.len()) as u64)?;
             payload.extend_from_slice(&chunk);
         }
         Ok(payload)
@@ -120,10 +111,6 @@ mod without_artifacts {
 
     fn unsupported() -> Error {
         Error::invalid("payload", "is large, which needs the `artifacts` feature of arqon-sdk")
-    }
-
-    pub(crate) fn check_size(_: u64) -> Result<(), Error> {
-        Err(unsupported())
     }
 
     pub(crate) async fn store(_: Session, _: Arc<str>, _: NewEvent) -> Result<NewEvent, Error> {

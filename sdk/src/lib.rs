@@ -1,7 +1,8 @@
 //! The Rust client for ArqonBus: producers, consumers and queue workers.
 //!
 //! ```text
-//!   client                        the public entry point; no other module imports it
+//!   executor                      runs user code for the jobs of any number of queues
+//!   client                        the public entry point; no module below imports it
 //!   worker  streams               leases and runs jobs; chunked streams
 //!   heartbeat                     keeps operators registered
 //!   large_payload                 payloads that travel as artifacts
@@ -47,6 +48,8 @@ mod consumer;
 mod credentials;
 mod error;
 mod event;
+#[doc(hidden)]
+pub mod executor;
 #[doc(hidden)]
 pub mod heartbeat;
 mod interlock;
@@ -102,7 +105,6 @@ pub use jobs::{
     pipeline::Skipped,
     version_pin::VersionPin,
 };
-#[cfg(feature = "artifacts")]
 pub use limits::LARGE_PAYLOAD_SIZE_MAX;
 pub use options::Options;
 #[doc(hidden)]
@@ -120,8 +122,6 @@ pub use topic::{CompactedTopicOptions, QueueOptions, TopicOptions};
 pub use transport::fetch::Fetched;
 #[doc(hidden)]
 pub use worker::admission::Admission;
-#[doc(hidden)]
-pub use worker::executor;
 #[doc(hidden)]
 pub use worker::slots::Slots;
 #[doc(hidden)]

@@ -74,7 +74,6 @@ pub const STREAM_COUNT_MAX: usize = 100_000;
 #[cfg(feature = "artifacts")]
 pub const ARTIFACT_BUFFER_SIZE: usize = 8 << 20;
 /// The largest payload of a queue with `large_payloads`, in bytes. Such a payload is held in memory whole.
-#[cfg(feature = "artifacts")]
 pub const LARGE_PAYLOAD_SIZE_MAX: u64 = 1 << 30;
 /// How long a node may take to commit an operator stop and collect its confirmations.
 pub(crate) const STOP_WAIT_MS: u32 = 15_000;

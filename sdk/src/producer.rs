@@ -49,10 +49,10 @@ use self::{
 };
 use crate::{
     error::Error,
-    event::NewEvent,
+    event::{NewEvent, check_large_size},
     job_scope::JobScope,
     jobs::{handle::JobHandle, parent::Parent, results::Results, version_pin::VersionPin},
-    large_payload, limits,
+    limits,
     transport::router::Router,
 };
 
@@ -345,7 +345,7 @@ impl Producer {
             );
             return Err(Error::invalid("payload", reason));
         }
-        large_payload::check_size(size as u64)
+        check_large_size(size as u64)
     }
 
     /// Checks a job's size and options without sending it, so that a caller can submit all of its jobs or none.

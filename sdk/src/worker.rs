@@ -6,7 +6,6 @@ mod cancellations;
 mod delivery;
 mod denial;
 mod exclusive;
-pub mod executor;
 mod expiry;
 mod idle_limits;
 mod isolation;
@@ -68,7 +67,7 @@ use crate::{error::Error, session::Session};
 /// Timeout for returning the remaining jobs on shutdown.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The reason of an attempt that a stop has used.
-const STOPPED: &str = "dropped by its worker, which stopped";
+pub(crate) const STOPPED: &str = "dropped by its worker, which stopped";
 
 /// Leases jobs from all partitions of a topic round-robin, holding at most [`WorkerOptions::parallelism`] at once.
 ///
@@ -371,6 +370,11 @@ impl Worker {
     #[must_use]
     pub fn slots(&self) -> &Slots {
         &self.slots
+    }
+
+    /// Whether its queue is exclusive, or has a single attempt.
+    pub(crate) fn runs_at_most_once(&self) -> bool {
+        self.shared.runs_at_most_once
     }
 
     /// Set for a [`crate::Client::turn_worker`].

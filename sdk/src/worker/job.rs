@@ -137,6 +137,10 @@ impl Job {
         &self.shared
     }
 
+    pub(crate) fn runs_at_most_once(&self) -> bool {
+        self.shared.runs_at_most_once
+    }
+
     /// Records that the application gets the job now.
     pub(crate) fn mark_delivered(&mut self, now: tokio::time::Instant) {
         self.grant.mark_delivered(self.index);

@@ -14,7 +14,14 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
 use super::{Backoff, Lane, failed_result};
-use crate::{Client, Event, NewEvent, Replays, SilenceHook, WorkerOptions, error::Error, limits};
+use crate::{
+    client::Client,
+    error::Error,
+    event::{Event, NewEvent},
+    limits,
+    silence::SilenceHook,
+    worker::options::{Replays, WorkerOptions},
+};
 
 /// Builds the result of a failed job from an error message.
 pub type Failure = Arc<dyn Fn(&Event, &str) -> NewEvent + Send + Sync>;

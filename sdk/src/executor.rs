@@ -55,7 +55,7 @@ pub use self::{
     results::{failed_result, given_job_id, job_id, outcome_of},
     settings::{Failure, HandlerSettings, QueueSettings},
 };
-use crate::{Client, error::Error};
+use crate::{client::Client, error::Error};
 
 /// Serves queues until it is stopped. Dropping it stops them without a drain.
 pub struct Executor {

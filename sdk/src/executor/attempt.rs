@@ -16,7 +16,7 @@ use std::{
 };
 
 use antidote::Mutex;
-use arqon_proto::limits::NACK_DELAY_MS_MAX;
+use arqon_proto::{Outcome, limits::NACK_DELAY_MS_MAX};
 use futures_util::future::OptionFuture;
 use tokio::{
     sync::{Mutex as AsyncMutex, watch},
@@ -26,9 +26,12 @@ use tokio::{
 
 use super::{Interrupt, Queue, Stage, drain::LAST_REQUESTS_TIMEOUT, is_fatal, is_rejection, results};
 use crate::{
-    Completed, Job, NewEvent, Outcome,
     error::{Error, timed_out},
-    worker::STOPPED,
+    event::NewEvent,
+    worker::{
+        STOPPED,
+        job::{Completed, Job},
+    },
 };
 
 /// The pause before a result is sent again.
@@ -236,7 +239,7 @@ impl Attempt {
             End::Interrupted(Interrupt::TimedOut) => self.failure(&self.timeout_message()),
             // Dropping the job unlocks its key.
             End::Interrupted(Interrupt::Lost) => return Ok(Ended::Lost),
-            End::Interrupted(Interrupt::Stopped) if self.0.job.shared().runs_at_most_once => {
+            End::Interrupted(Interrupt::Stopped) if self.0.job.runs_at_most_once() => {
                 return Box::pin(self.retry(Some(Duration::ZERO), STOPPED)).await;
             }
             End::Interrupted(Interrupt::Stopped) => return Box::pin(self.postpone(Duration::ZERO)).await,

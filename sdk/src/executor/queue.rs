@@ -24,7 +24,12 @@ use super::{
     prefetch::Prefetch,
     timeouts::{self, Timeouts},
 };
-use crate::{Admission, Approval, Client, HookGuard, Job, Turns, Worker, error::Error};
+use crate::{
+    client::Client,
+    error::Error,
+    silence::HookGuard,
+    worker::{Worker, admission::Admission, approval::Approval, job::Job, turns::Turns},
+};
 
 /// A shorter pause is not reported to the bus.
 const NOT_READY_DELAY: Duration = Duration::from_millis(500);

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{Queue, QueueSettings, Stage};
-use crate::{Slots, Worker};
+use crate::worker::{Worker, slots::Slots};
 
 /// How much run time to prefetch.
 const PREFETCH_TIME: Duration = Duration::from_millis(20);
@@ -56,7 +56,7 @@ pub(super) struct Prefetch {
 impl Prefetch {
     pub(super) fn new(settings: &QueueSettings, worker: &Worker) -> Self {
         // A crash could cost prefetched jobs their only attempt.
-        let may_prefetch = settings.prefetches && !settings.in_turns && !worker.shared.runs_at_most_once;
+        let may_prefetch = settings.prefetches && !settings.in_turns && !worker.runs_at_most_once();
         let mode = match settings.batch_size {
             _ if !may_prefetch => Mode::Off,
             1 => Mode::Adaptive,

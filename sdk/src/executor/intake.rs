@@ -14,7 +14,10 @@ use tokio::{
 };
 
 use super::{Queue, QueueSettings, drain::LAST_REQUESTS_TIMEOUT, is_fatal, is_rejection};
-use crate::{Job, Worker, error::Error};
+use crate::{
+    error::Error,
+    worker::{Worker, job::Job},
+};
 
 /// The pause after an outage. The worker has a backoff of its own.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(50);

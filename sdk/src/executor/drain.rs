@@ -6,6 +6,7 @@ use futures_util::future::join;
 use tokio::{sync::watch, time::timeout};
 
 use super::{Queue, intake::put_back};
+use crate::worker::Worker;
 
 /// How long a stopping worker waits for an answer. A reachable bus answers a request for jobs within 1 s.
 pub(super) const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -81,7 +82,7 @@ impl Queue {
     }
 
     /// Returns the jobs that user code has not seen.
-    async fn stop_leasing(&self) -> Option<crate::Worker> {
+    async fn stop_leasing(&self) -> Option<Worker> {
         let mut intake = self.0.intake.lock().await;
         let mut worker = intake.worker.take();
         if let Some(worker) = &mut worker {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::{
-    Client,
+    client::Client,
     error::Error,
     heartbeat::{OperatorState, Registered},
 };

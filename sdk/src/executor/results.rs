@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 
 use arqon_proto::{
+    EventType, Outcome,
     limits::{HEADER_COUNT_MAX, PAYLOAD_SIZE_MAX, RECORD_SIZE_MAX},
-    provenance::CALLS_HEADER,
+    provenance::{CALLS_HEADER, COMMIT_HEADER},
     wire,
 };
 use serde_json::{Value, value::RawValue};
 use uuid::Uuid;
 
 use super::QueueSettings;
-use crate::{COMMIT_HEADER, Event, EventType, Job, NewEvent, Outcome};
+use crate::{
+    event::{Event, NewEvent},
+    worker::job::Job,
+};
 
 /// Longest error text in a result, in characters.
 const ERROR_TEXT_LENGTH_MAX: usize = 1_000;

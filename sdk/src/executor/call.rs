@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{Attempt, End, Queue, Stage};
-use crate::Job;
+use crate::worker::job::Job;
 
 /// Why user code must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
