@@ -4,7 +4,7 @@
 //!   replays    starts a replay on each queue that has earlier results
 //!   queues     checks that all queues of a version are known and have a worker
 //!   promotion  promotes or undoes the version on all queues, in one metadata change
-//!   release    all of these in one resumable run, on the jobs that sample.rs selects
+//!   release    all of these in one resumable run, on a sample of the retained jobs
 //!   status     the versions, their workers, and when those can stop
 //! ```
 
@@ -12,7 +12,6 @@ mod promotion;
 mod queues;
 mod release;
 mod replays;
-mod sample;
 mod status;
 
 pub use promotion::{Change, forget, preview, promote, undo};

@@ -119,6 +119,16 @@ impl Candidate {
         self.last_verdict.name()
     }
 
+    pub(crate) fn queue(&self, topic: &str) -> Option<&CandidateQueue> {
+        self.queues.iter().find(|queue| queue.topic == topic)
+    }
+
+    /// This version and the rolled-back ones, whose results are no reference.
+    pub(crate) fn never_live(&self) -> Vec<String> {
+        let rolled_back = self.app.versions.iter().map(record).filter(|it| it.rolled_back).map(|it| &it.version);
+        rolled_back.chain([&self.version]).cloned().collect()
+    }
+
     /// The running workers of a version of the app on one queue.
     pub(crate) fn workers(&self, version: &str, topic: &str) -> impl Iterator<Item = &OperatorRegistration> {
         let own = safety::running(&self.operators).filter(move |it| it.app == self.app.name && it.version == version);
@@ -134,10 +144,9 @@ impl Candidate {
         options.without_replay.contains(&queue.topic) || (queue.is_live && self.phase == AppPhase::Live)
     }
 
-    /// Sets [`CandidateQueue::has_results`]. Those of this version and of rolled-back ones do not count.
+    /// Sets [`CandidateQueue::has_results`].
     pub(crate) async fn find_results(&mut self) -> Result<(), Error> {
-        let rolled_back = self.app.versions.iter().map(record).filter(|it| it.rolled_back).map(|it| &it.version);
-        let ignored = Vec::from_iter(rolled_back.chain([&self.version]));
+        let ignored = self.never_live();
         for queue in &mut self.queues {
             let topic = self.client.describe_topic(&queue.topic).await?;
             let options = ConsumerOptions { from: Start::Earliest, stop_at_end: true, ..Default::default() };
@@ -147,7 +156,7 @@ impl Candidate {
             {
                 let cause = result.cause.as_deref().filter(|cause| topic.is_named_by(&cause.topic, &cause.topic_id));
                 queue.has_results =
-                    cause.is_some_and(|it| !ignored.contains(&&it.operator_version)) && result.outcome().is_success();
+                    cause.is_some_and(|it| !ignored.contains(&it.operator_version)) && result.outcome().is_success();
             }
         }
         Ok(())

@@ -19,12 +19,13 @@ use arqon_compare::{About, JobDifference, Jobs, ReasonKind, Rules, StepReport, S
 use arqon_proto::wire::ReplayPhase;
 use arqon_sdk::Client;
 
-pub use self::tally::StepCoverage;
+pub use self::tally::{Found, StepCoverage};
 pub(crate) use self::tally::{Producer, Reference, Tally};
 use super::inputs::Inputs;
 use super::live::{LiveVersions, require_results};
 use super::pipeline::{Action, Plan, Selection, Shape, Trials};
-use super::{Replay, list_operators};
+use super::skipped::skipped_jobs;
+use super::{Replay, list_operators, task_of};
 
 /// How to compare the results.
 #[derive(Clone, Debug, Default)]
@@ -69,25 +70,14 @@ pub struct Diff {
     pub summary: Summary,
     /// The heading and caveats of a report.
     pub about: About,
-    /// The number of jobs that succeeded in the new version.
-    pub success_count: u64,
-    /// The worker groups that produced the original results of a queue.
-    pub groups: BTreeSet<String>,
+    pub found: Found,
     /// For the replay of a queue, it has one step.
     pub plan: Plan,
-    /// By topic, for the source and the steps that the compared jobs reached.
-    pub steps: BTreeMap<String, StepCoverage>,
-    /// The jobs whose original results come from the replayed version itself.
-    pub own_count: usize,
-    /// The jobs that were left out, because the live version did not produce their original results.
-    pub not_live_count: usize,
     pub(super) options: DiffOptions,
     /// The version that ran the baseline.
     pub(super) baseline: Option<String>,
     /// `None` for the replay of a queue, whose jobs are in their topic.
     pub(super) trials: Option<Trials>,
-    /// The versions that produced the reference results, in the queues that the replay is named after.
-    pub old_versions: BTreeSet<String>,
     jobs: Jobs,
 }
 
@@ -95,17 +85,12 @@ impl Diff {
     /// The ID and version of each operator that produced original results of `topic`.
     pub(super) fn producers(&self, topic: &str) -> &BTreeSet<(String, String)> {
         static NONE: BTreeSet<(String, String)> = BTreeSet::new();
-        self.steps.get(topic).map_or(&NONE, |step| &step.producers)
+        self.found.steps.get(topic).map_or(&NONE, |step| &step.producers)
     }
 
     /// Whether its jobs have run `topic` on the new version.
     pub(crate) fn has_run(&self, topic: &str) -> bool {
-        self.steps.get(topic).is_some_and(|step| step.run_count > 0)
-    }
-
-    /// The queues whose steps were compared only as calls, because of the plan or because their workers refuse replays.
-    pub(crate) fn skipped_queues(&self) -> impl Iterator<Item = &String> {
-        self.steps.iter().filter(|(_, step)| step.skipped_count > 0 && step.run_count == 0).map(|(topic, _)| topic)
+        self.found.steps.get(topic).is_some_and(|step| step.run_count > 0)
     }
 
     /// Adds their references and inputs to the jobs that reports show.
@@ -140,7 +125,8 @@ impl Diff {
 
     /// Says which code the comparison has not tested.
     fn add_untested(&mut self) {
-        let skipped = Vec::from_iter(self.skipped_queues().map(|topic| topic.trim_end_matches(".jobs"))).join(", ");
+        let skipped = self.found.steps.iter().filter(|(_, step)| step.skipped_count > 0 && step.run_count == 0);
+        let skipped = Vec::from_iter(skipped.map(|(topic, _)| task_of(topic))).join(", ");
         if let Some(missed) = self.summary.verdict.could_have_missed.as_mut().filter(|_| !skipped.is_empty()) {
             *missed += &format!(" The code of {skipped} was not run, so only the calls to it were evaluated.");
         }
@@ -178,7 +164,7 @@ pub async fn diff(
     Ok(diff)
 }
 
-/// As [`diff`]. For a promotion, the original results must be unambiguous and come from another version.
+/// As [`diff`]. For a promotion, the original results must come from another version.
 pub(super) async fn compare(
     client: &Client,
     control: &mut Control,
@@ -204,6 +190,9 @@ pub(super) async fn compare(
         let operators = list_operators(control).await?;
         Box::pin(queue::read(client, baseline.as_ref(), &operators, &mut tally)).await?;
     }
+    let skipped = skipped_jobs(client, &replay).await?;
+    tally.comparison.add_skipped(skipped.count);
+    tally.found.warnings.extend(skipped.reason.clone());
     let pairs = tally.comparison.take_pairs();
     let (mut summary, jobs, found) = tally.finish()?;
     if let Some((scoring, pairs)) = options.score.as_ref().zip(pairs) {
@@ -212,7 +201,7 @@ pub(super) async fn compare(
     }
     require_results(&mut summary, found.not_live_count);
     let incomplete = incomplete(&replay);
-    for (kind, reason) in [(ReasonKind::Incomplete, &incomplete), (ReasonKind::Skipped, &found.skipped_reason)] {
+    for (kind, reason) in [(ReasonKind::Incomplete, &incomplete), (ReasonKind::Skipped, &skipped.reason)] {
         // These name the cause and the remedy, which the comparison does not know.
         if let Some(reason) = reason {
             summary.verdict.accept(kind);
@@ -229,27 +218,13 @@ pub(super) async fn compare(
         new_version: replay.operator(),
         from,
         until,
-        incomplete: incomplete.or(found.skipped_reason),
-        warnings: found.warnings,
+        incomplete: incomplete.or(skipped.reason),
+        warnings: found.warnings.clone(),
         steps: if spec.is_pipeline() { step_reports(&plan, &found.steps) } else { Vec::new() },
     };
     let baseline = baseline.map(|baseline| baseline.spec.version);
-    let mut diff = Diff {
-        baseline: baseline.or_else(|| found.old_versions.last().filter(|_| plan.has_baseline).cloned()),
-        success_count: found.success_count,
-        groups: found.groups,
-        steps: found.steps,
-        own_count: found.own_count,
-        not_live_count: found.not_live_count,
-        old_versions: found.old_versions,
-        replay,
-        summary,
-        about,
-        plan,
-        options,
-        trials,
-        jobs,
-    };
+    let baseline = baseline.or_else(|| found.old_versions.last().filter(|_| plan.has_baseline).cloned());
+    let mut diff = Diff { replay, summary, about, found, plan, options, baseline, trials, jobs };
     diff.add_untested();
     diff.about.warnings.iter().for_each(|warning| progress(Progress::Warning(warning.clone())));
     Ok(diff)

@@ -9,7 +9,7 @@ mod comparison;
 mod condition;
 mod judgement;
 
-use arqon_admin::{Control, Error, ErrorKind, counted};
+use arqon_admin::{Control, Error, counted};
 use arqon_compare::{Decision, ReasonKind};
 use arqon_proto::wire::{AppPhase, ReplayPhase, VersionVerdict};
 use arqon_sdk::Client;
@@ -31,13 +31,13 @@ impl PromoteOptions {
     /// # Errors
     /// The condition is not a valid boolean expression.
     pub fn judge(&self, diff: &Diff) -> Result<Judgement, Error> {
-        let Diff { replay, summary, not_live_count, .. } = diff;
+        let Diff { replay, summary, found, .. } = diff;
         let source = &replay.spec.source;
         let compared = Compared {
             source,
             summary,
-            stale_count: diff.steps.values().map(|step| step.stale_count).sum(),
-            lacks_references: *not_live_count as u64 > summary.counts.selected(),
+            stale_count: found.steps.values().map(|step| step.stale_count).sum(),
+            lacks_references: found.not_live_count as u64 > summary.counts.selected(),
             is_cancelled: replay.state.phase() == ReplayPhase::Cancelled,
         };
         let incomplete = |why: &str| vec![Finding::new(ReasonKind::Incomplete, source, None, why.to_owned())];
@@ -45,6 +45,9 @@ impl PromoteOptions {
             incomplete("its replay is not done")
         } else if replay.has_trimmed_jobs() {
             incomplete("its replay is incomplete: retention removed some of its jobs")
+        } else if found.groups.len() > 1 {
+            // Another group's failures would hide new ones.
+            incomplete(&format!("the groups {:?} all have results for its jobs; choose one with --group", found.groups))
         } else {
             compared.findings(self.check_of(source))?
         };
@@ -65,18 +68,11 @@ pub async fn preview_promotion(
     diff: &Diff,
     options: &PromoteOptions,
 ) -> Result<Judgement, Error> {
-    let spec = &diff.replay.spec;
-    if !diff.replay.has_ended() || (diff.own_count == 0 && diff.groups.len() <= 1) {
+    if diff.found.own_count == 0 {
         return options.judge(diff);
     }
-    let live = LiveVersions::list(control).await?;
-    match compare(client, control, &spec.name, &live, options.check.diff.clone(), true, &|_| {}).await {
-        Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument) => {
-            let ambiguous = Finding::new(ReasonKind::NothingCompared, &spec.source, None, error.to_string());
-            Ok(Judgement { findings: vec![ambiguous], ..Judgement::default() })
-        }
-        compared => options.judge(&compared?),
-    }
+    let (name, live) = (&diff.replay.spec.name, LiveVersions::list(control).await?);
+    options.judge(&compare(client, control, name, &live, options.check.diff.clone(), true, &|_| {}).await?)
 }
 
 /// What the gate finds in all comparisons of a version, and in what they have not run.
@@ -143,7 +139,7 @@ fn weaker_than_refusal(candidate: &Candidate) -> Option<Finding> {
 fn evidence_count(candidate: &Candidate, topic: &str, options: &PromoteOptions) -> u64 {
     let has_own_check = options.queue_checks.contains_key(topic);
     let diffs = candidate.compared.iter().filter(|diff| !has_own_check || diff.replay.spec.source == topic);
-    let counts = diffs.filter_map(|diff| diff.steps.get(topic)).map(|step| step.evidence_count);
+    let counts = diffs.filter_map(|diff| diff.found.steps.get(topic)).map(|step| step.evidence_count);
     // Only the replays of a release are known to have no job in common.
     if candidate.is_release { counts.sum() } else { counts.max().unwrap_or(0) }
 }

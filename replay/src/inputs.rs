@@ -3,14 +3,14 @@
 use arqon_admin::Error;
 use arqon_compare::{Class, Job, JobDifference};
 use arqon_proto::JOB_ID_HEADER;
-use arqon_proto::wire::ErrorCode;
-use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, From};
+use arqon_proto::wire::{self, ErrorCode};
+use arqon_sdk::{Client, Event};
 
 use super::pipeline::Trials;
 use super::results::payload_of;
 
-/// The most events that are read past to reach the next job. Beyond that, a new consumer starts at the job.
-const SKIP_COUNT_MAX: u64 = 200;
+/// A fetch also has the following jobs, which are often needed next.
+const FETCH_SIZE: u32 = 128 << 10;
 
 /// A job. Only a pipeline replay knows more than its event.
 #[derive(Default)]
@@ -27,13 +27,13 @@ pub(super) struct Inputs<'a> {
     client: &'a Client,
     pub topic: &'a str,
     trials: Option<&'a Trials>,
-    /// The consumer of a partition, and the last event that it returned: `None` at the end.
-    open: Option<(u32, Consumer, Option<Event>)>,
+    /// The events of the last fetch.
+    fetched: Vec<Event>,
 }
 
 impl<'a> Inputs<'a> {
     pub(super) fn new(client: &'a Client, topic: &'a str, trials: Option<&'a Trials>) -> Self {
-        Self { client, topic, trials, open: None }
+        Self { client, topic, trials, fetched: Vec::new() }
     }
 
     /// Sets the job's reference and, unless retention has removed the job, its id and input.
@@ -51,18 +51,11 @@ impl<'a> Inputs<'a> {
 
     /// The job, unless retention has removed it. A large payload stays a reference only if it has been removed.
     pub(super) async fn load(&mut self, job: Job) -> Result<Option<Input>, Error> {
-        let mut input = match self.trials {
-            Some(trials) => trials.input(job)?,
-            None => match self.read(job).await.map(|event| event.cloned()) {
-                Ok(Some(event)) => Input { event, ..Input::default() },
-                Err(error) if error.code() != Some(ErrorCode::OffsetOutOfRange) => return Err(error.into()),
-                Ok(None) => return Ok(None),
-                Err(_) => {
-                    self.open = None;
-                    return Ok(None);
-                }
-            },
+        let input = match self.trials {
+            Some(trials) => Some(trials.input(job)?),
+            None => self.read(job).await?.map(|event| Input { event, ..Input::default() }),
         };
+        let Some(mut input) = input else { return Ok(None) };
         if input.event.payload_reference().is_some() {
             match self.client.resolve_payload(input.event.clone()).await {
                 Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => {}
@@ -72,26 +65,23 @@ impl<'a> Inputs<'a> {
         Ok(Some(input))
     }
 
-    async fn read(&mut self, Job { partition, offset }: Job) -> Result<Option<&Event>, arqon_sdk::Error> {
-        let near = self.open.take().filter(|(open, _, event)| {
-            *open == partition && event.as_ref().is_none_or(|event| offset <= event.offset + SKIP_COUNT_MAX)
-        });
-        let (_, consumer, event) = self.open.insert(match near {
-            Some(open) => open,
-            None => {
-                let earliest = self.client.list_offsets(self.topic, partition, From::Earliest).await?;
-                let from = From::Offset(offset.max(earliest));
-                let partitions = Some(vec![partition]);
-                let options =
-                    ConsumerOptions { from, partitions, stop_at_end: true, bytes_max: 128 << 10, ..Default::default() };
-                let mut consumer = self.client.consumer(self.topic, options).await?.with_payload_references();
-                let event = consumer.next().await?;
-                (partition, consumer, event)
-            }
-        });
-        while event.as_ref().is_some_and(|event| event.offset < offset) {
-            *event = consumer.next().await?;
+    pub(super) async fn read(&mut self, job @ Job { partition, offset }: Job) -> Result<Option<Event>, Error> {
+        if self.find(job).is_none() {
+            let topic = self.topic.to_owned();
+            let fetch = wire::Fetch { topic, partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
+            let batches =
+                match self.client.fetch_raw(wire::Fetch { linearizable: true, accepts_gaps: true, ..fetch }).await {
+                    Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => return Ok(None),
+                    fetched => fetched?.batches,
+                };
+            let events = batches.iter().map(|it| self.client.decode_batch(self.topic, partition, it, offset..u64::MAX));
+            self.fetched = events.collect::<Result<Vec<_>, _>>().map_err(Error::failed)?.concat();
         }
-        Ok(event.as_ref().filter(|event| event.offset == offset))
+        Ok(self.find(job).cloned())
+    }
+
+    fn find(&self, job: Job) -> Option<&Event> {
+        let index = self.fetched.binary_search_by_key(&(job.partition, job.offset), |it| (it.partition, it.offset));
+        self.fetched.get(index.ok()?)
     }
 }

@@ -45,7 +45,7 @@ pub use arqon_compare::ScoreSettings;
 pub(crate) use canary::evidence_warnings;
 pub use canary::{CanaryOptions, canary_document, canary_text};
 pub use description::Replay;
-pub use diff::{Diff, DiffOptions, StepCoverage, diff};
+pub use diff::{Diff, DiffOptions, Found, StepCoverage, diff};
 pub use gate::{Finding, FindingState, Judgement, preview_promotion, task_of};
 pub use manifest::{Manifest, Range};
 pub(crate) use operator::listed as listed_operators;
@@ -54,11 +54,11 @@ pub(crate) use promote::list_promotions;
 pub use promote::{
     Check, Obstacle, PromoteError, PromoteOptions, Promoted, Undone, canary_of, promote, undo_promotion,
 };
-pub use results::publish_times;
+pub(crate) use results::publish_times;
 pub use safety::check_replay_safety;
 pub(crate) use score::{Expected, ids_of, read_table};
 pub use score::{Scorer, ScorerError, Scoring};
-pub use skipped::{Skipped, skipped_jobs};
+pub use skipped::Skipped;
 pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};
 pub use status::{
     Throughput, document, promotion_document, retired_operators, status, status_document, steps_document,

@@ -99,7 +99,7 @@ impl Manifest {
             source: spec.source.clone(),
             ranges: spec.ranges.iter().map(range).collect(),
             operator: replay.operator(),
-            old_versions: compared.old_versions.clone(),
+            old_versions: compared.found.old_versions.clone(),
             group: options.group.clone(),
             baseline: baseline.clone(),
             filter: spec.filter.clone(),

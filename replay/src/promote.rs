@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use arqon_admin::{Control, Error, Progress, ProgressFn};
-use arqon_compare::{Decision, PathStatus, Summary};
+use arqon_compare::{Decision, Summary};
 use arqon_proto::wire::{self, AppPhase, Promotion, VerdictOutcome, VerdictSource, VersionVerdict};
 
 pub use self::operator::{Promoted, canary_of, promote};
@@ -301,7 +301,7 @@ impl Candidate {
         promotions
     }
 
-    /// Whether the last request would be accepted.
+    /// Whether the last request would be accepted. The server offers that only for apps.
     async fn try_out(
         &self,
         control: &mut Control,
@@ -312,7 +312,7 @@ impl Candidate {
         if self.is_app() {
             self.change_app(control, admission.clone(), options, true).await.map(drop)
         } else {
-            operator::check(control, self, admission, options, progress).await
+            retire::check(control, self, &admission.queues, progress).await
         }
     }
 }
@@ -330,23 +330,9 @@ fn last_promotion<'a>(earlier: &'a [Promotion], promotion: &Promotion) -> Option
 
 /// What a comparison that allows a promotion does not show.
 fn caveats(Summary { counts, verdict, .. }: &Summary) -> impl Iterator<Item = String> {
-    let parts = [
-        (counts.both_failed, "failed in both versions"),
-        (counts.only_new, "have no original result"),
-        (counts.missing, "have no new result"),
-        (counts.unchecked, "have only ignored values"),
-        (counts.skipped, "were skipped"),
-        (counts.unjudged, "are unjudged"),
-        (counts.unreadable, "are unreadable"),
-    ];
-    let parts: Vec<_> =
-        parts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
-    let not_compared =
-        (!parts.is_empty()).then(|| format!("not all {} jobs were compared: {}", counts.selected(), parts.join(", ")));
+    let uncompared = counts.selected() - counts.both_succeeded();
+    let uncompared = (uncompared > 0).then(|| format!("{uncompared} of its jobs did not succeed in both versions"));
     let accepted = (verdict.decision != Decision::Pass).then(|| format!("accepted despite {verdict}"));
-    let ignored = verdict.paths.iter().filter(|one| one.status == PathStatus::Ignored);
-    let ignored: Vec<_> = ignored.map(|one| &one.path).take(10).collect();
-    let ignored = (!ignored.is_empty()).then(|| format!("ignored as timestamps or UUIDs: {ignored:?}"));
     let noise = verdict.could_have_missed.clone().filter(|_| !verdict.paths.is_empty());
-    [not_compared, accepted, ignored, noise].into_iter().flatten()
+    [uncompared, accepted, noise].into_iter().flatten()
 }

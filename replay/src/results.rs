@@ -1,35 +1,25 @@
 //! Job results in the form used for comparison.
 
 use arqon_admin::Error;
-use arqon_compare::{Layout, Outcome};
+use arqon_compare::{Job, Layout, Outcome};
 use arqon_proto::wire;
 use arqon_proto::{ARTIFACTS_HEADER, ArtifactName, DTYPE_HEADER, SHAPE_HEADER};
 use arqon_sdk::{Client, ConsumerOptions, Event, Start};
 use bytes::Bytes;
 
+use crate::inputs::Inputs;
+
 /// When the first and the last job of the ranges were published, in Unix milliseconds. Jobs that retention has removed
 /// are skipped.
-///
-/// # Errors
-/// The topic cannot be read.
-pub async fn publish_times(client: &Client, spec: &wire::ReplaySpec) -> Result<[Option<u64>; 2], Error> {
-    let mut times = [None; 2];
-    for range in spec.ranges.iter().filter(|range| range.first < range.end) {
-        for (time, offset) in times.iter_mut().zip([range.first, range.end - 1]) {
-            let topic = spec.source.clone();
-            let partition = range.partition;
-            let fetch = wire::Fetch { topic, partition, offset, bytes_max: 1, ..Default::default() };
-            let found = match client.fetch_raw(fetch).await {
-                Ok(fetched) => fetched.batches.first().map(|batch| batch.header.time_ms),
-                Err(error) if error.code() == Some(wire::ErrorCode::OffsetOutOfRange) => continue,
-                Err(error) => return Err(error.into()),
-            };
-            let is_first = offset == range.first;
-            let both = (*time).into_iter().chain(found);
-            *time = if is_first { both.min() } else { both.max() };
+pub(crate) async fn publish_times(client: &Client, spec: &wire::ReplaySpec) -> Result<[Option<u64>; 2], Error> {
+    let mut inputs = Inputs::new(client, &spec.source, None);
+    let mut times = [Vec::new(), Vec::new()];
+    for &wire::ReplayRange { partition, first, end } in spec.ranges.iter().filter(|range| range.first < range.end) {
+        for (times, offset) in times.iter_mut().zip([first, end - 1]) {
+            times.extend(inputs.read(Job { partition, offset }).await?.map(|job| job.time_ms));
         }
     }
-    Ok(times)
+    Ok([times[0].iter().min().copied(), times[1].iter().max().copied()])
 }
 
 /// Calls `visit` with each retained job in the ranges. Large payloads stay references.

@@ -46,10 +46,7 @@ impl Replay {
 
 /// As [`Replay::skipped`]. If the cluster has no count, as for a replay that was started before format 14, evaluates
 /// the filter on the whole range.
-///
-/// # Errors
-/// The jobs cannot be read.
-pub async fn skipped_jobs(client: &Client, replay: &Replay) -> Result<Skipped, Error> {
+pub(crate) async fn skipped_jobs(client: &Client, replay: &Replay) -> Result<Skipped, Error> {
     let mut skips = replay.skips();
     if replay.skipped().is_none() && !replay.spec.filter.is_empty() {
         let filter = Expression::compile(&replay.spec.filter, ResultType::Bool).map_err(Error::failed)?;

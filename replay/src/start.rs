@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_admin::{CLOCK_SKEW_MS, Connector, Error, Point, Progress, ProgressFn, format_time};
+use arqon_admin::{Connector, Error, Point, Progress, ProgressFn};
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::wire;
 use tokio::time::sleep;
@@ -137,16 +137,12 @@ pub async fn start<E: std::convert::From<Error>>(
     started: impl Fn(&Replay) -> Result<(), E>,
     progress: ProgressFn<'_>,
 ) -> Result<Vec<Replay>, E> {
-    let from = request.from.and_then(|from| from.at);
     if let Some(spec) = &request.spec {
         let operators = list_operators(&mut connect.control().await?).await?;
         crate::check_replay_safety(&operators, spec, baseline.as_deref())?;
     }
     let replay = start_one(connect, request, progress).await?;
     started(&replay)?;
-    if let (Some(wire::replay_point::At::TimeMs(from_ms)), true) = (from, replay.trimmed.is_empty()) {
-        warn_about_retention(connect, &replay, from_ms, progress).await;
-    }
     let Some(version) = baseline else { return Ok(vec![replay]) };
     let context = |error: Error| error.at(format!("replay {} started, but its baseline did not", replay.spec.name));
     let baseline = start_one(connect, replay.baseline_request(version), progress).await.map_err(context)?;
@@ -177,37 +173,12 @@ async fn start_one(
         progress(Progress::Warning(warning));
     }
     if !replay.trimmed.is_empty() {
-        progress(Progress::Notice(incomplete_range(connect, &replay).await));
-    }
-    Ok(replay)
-}
-
-/// Points out a `--from` that the topic will not be able to serve once retention removes its first jobs.
-async fn warn_about_retention(connect: &dyn Connector, replay: &Replay, from_ms: u64, progress: ProgressFn<'_>) {
-    let source = &replay.spec.source;
-    let Some(topic) = async { connect.client().await.ok()?.describe_topic(source).await.ok() }.await else { return };
-    if topic.retention_ms > 0
-        && replay.state.created_ms.saturating_sub(from_ms) > topic.retention_ms.saturating_add(CLOCK_SKEW_MS)
-    {
-        let kept_from = format_time(replay.state.created_ms - topic.retention_ms);
+        let source = &replay.spec.source;
         progress(Progress::Notice(format!(
-            "--from is beyond the retention of {source}, which reaches back to {kept_from}; no job has been \
-             removed yet"
+            "retention has removed older jobs of {source}, so the range may be incomplete"
         )));
     }
-}
-
-/// The warning for a range that starts before the oldest retained job.
-async fn incomplete_range(connect: &dyn Connector, replay: &Replay) -> String {
-    // Reading the topic needs a permission that starting a replay does not.
-    let oldest = async { publish_times(&connect.client().await.ok()?, &replay.spec).await.ok()?[0] }.await;
-    let start = oldest.map_or_else(|| "the oldest retained job".to_owned(), format_time);
-    let source = &replay.spec.source;
-    let partitions = &replay.trimmed;
-    format!(
-        "the range may be incomplete: retention has removed older jobs of {source} (partitions {partitions:?}); the \
-         replay starts at {start}"
-    )
+    Ok(replay)
 }
 
 /// The mean rate, in jobs per second, at which the jobs in the range were published.

@@ -167,8 +167,6 @@ fn only_workers_whose_token_names_an_approved_version_get_live_jobs() {
     assert_eq!((&test["jobs"], &test["replayed"]), (&json!(2), &json!(true)));
     assert_eq!(bus.read("effects"), "0\n0\n0\n1\n0\n0\n");
     assert_eq!(bus.json("replay list")["replays"].as_array().unwrap().len(), 1, "only the replay with effects is left");
-    text(&bus.cluster, "replay start --source t.jobs --operator t@1 --name dry --to 1 --wait", "");
-    assert!(bus.refusal("replay promote dry --retire 2 --min-jobs 1").contains("t@1 is not approved"));
     assert!(bus.promote("2", false).unwrap_err().message().contains("t@1 is not approved"));
 
     drop(registered);

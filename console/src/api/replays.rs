@@ -125,6 +125,7 @@ pub(super) async fn start(call: Call) -> Result<Reply, Error> {
         rate: call.number("rate", 1..=u32::MAX.into())?.unwrap_or(0) as u32,
         job_count_max: call.number("limit_jobs", 1..=u64::MAX)?.unwrap_or(0),
         effects: call.flag("allow_effects")?,
+        may_skip: true,
         ..Default::default()
     };
     arqon_replay::check_replay_safety(&operators, &spec, call.get("baseline"))?;
@@ -238,8 +239,8 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
     Ok(json!({
         "summary": diff.summary,
         "steps": diff.about.steps,
-        "old_versions": diff.old_versions,
-        "groups": diff.groups,
+        "old_versions": diff.found.old_versions,
+        "groups": diff.found.groups,
         "blocked": judgement.open().next().map(|_| without_flags(&judgement.to_string())),
         "findings": judgement.findings,
     }))

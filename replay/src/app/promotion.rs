@@ -102,7 +102,7 @@ async fn with_newest_replays(
     options: &PromoteOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Candidate, Error> {
-    let app = options.expected(version).wait(control, app, progress).await?;
+    let app = options.wait_for_workers(control, app, version, progress).await?;
     let mut candidate = Candidate::of_app(client, control, &app, version).await?;
     // A running canary has had its replays checked.
     if candidate.phase != AppPhase::Canary && options.hotfix.is_none() {

@@ -15,28 +15,20 @@ use crate::{Obstacle, PromoteError, PromoteOptions};
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What the administrator says about the queues of a version.
-pub(super) struct ExpectedQueues<'a> {
-    pub version: &'a str,
-    /// Queues besides those that its workers declare.
-    pub named: &'a [String],
-    /// Queues that may be without a worker.
-    pub removed: &'a [String],
-}
-
-impl ExpectedQueues<'_> {
-    /// The app's status, after a short wait for the expected workers.
-    pub(super) async fn wait(
+impl PromoteOptions {
+    /// The app's status, after a short wait for the workers that the version is expected to have.
+    pub(super) async fn wait_for_workers(
         &self,
         control: &mut Control,
         app: &str,
+        version: &str,
         progress: ProgressFn<'_>,
     ) -> Result<AppStatus, Error> {
         let deadline = Instant::now() + REGISTRATION_TIMEOUT;
         loop {
             let status = describe(control, app, false, progress).await;
             let is_starting = match &status {
-                Ok(status) => self.served(status).is_empty() || !self.missing(status).is_empty(),
+                Ok(status) => served_queues(status, version).is_err() || !self.unserved(status, version).is_empty(),
                 Err(error) => error.code() == "TARGET_NOT_FOUND",
             };
             if !is_starting || Instant::now() >= deadline {
@@ -46,23 +38,17 @@ impl ExpectedQueues<'_> {
         }
     }
 
-    fn expected(&self, app: &AppStatus) -> BTreeSet<String> {
-        let own = app.versions.iter().filter(|it| record(it).version == self.version);
-        own.flat_map(|it| &it.declared).chain(self.named).cloned().collect()
+    /// The queues that the version's workers declare, and those that the caller names.
+    fn expected(&self, app: &AppStatus, version: &str) -> BTreeSet<String> {
+        let own = app.versions.iter().filter(|it| record(it).version == version);
+        own.flat_map(|it| &it.declared).chain(&self.queues).cloned().collect()
     }
 
-    fn served(&self, app: &AppStatus) -> BTreeSet<String> {
-        served_queues(app, self.version).into_iter().flatten().map(|queue| queue.topic).collect()
-    }
-
-    pub(super) fn missing(&self, app: &AppStatus) -> Vec<String> {
-        (&self.expected(app) - &self.served(app)).into_iter().filter(|topic| !self.removed.contains(topic)).collect()
-    }
-}
-
-impl PromoteOptions {
-    pub(super) fn expected<'a>(&'a self, version: &'a str) -> ExpectedQueues<'a> {
-        ExpectedQueues { version, named: &self.queues, removed: &self.remove }
+    /// The expected queues that have no worker, and are not removed.
+    pub(super) fn unserved(&self, app: &AppStatus, version: &str) -> Vec<String> {
+        let served = served_queues(app, version).unwrap_or_default();
+        let expected = self.expected(app, version).into_iter().filter(|topic| !self.remove.contains(topic));
+        expected.filter(|topic| served.iter().all(|queue| queue.topic != *topic)).collect()
     }
 }
 
@@ -73,13 +59,13 @@ impl Candidate {
             return Ok(());
         }
         let queues = served_queues(&self.app, &self.version)?;
-        let expected = options.expected(&self.version);
-        let missing = expected.missing(&self.app);
+        let missing = options.unserved(&self.app, &self.version);
         if !missing.is_empty() {
             let message = format!("it has no worker on {}; start the missing workers", missing.join(", "));
             return Err(PromoteError::new(message, Obstacle::MissingWorkers(missing)));
         }
-        let undeclared = Vec::from_iter(&expected.served(&self.app) - &expected.expected(&self.app));
+        let expected = options.expected(&self.app, &self.version);
+        let undeclared = Vec::from_iter(queues.iter().map(|it| it.topic.clone()).filter(|it| !expected.contains(it)));
         if !undeclared.is_empty() && version_in(&self.app, AppPhase::Live).is_none() {
             let message = format!(
                 "its workers on {} do not declare the app's other queues, so it is unknown whether all have started; \

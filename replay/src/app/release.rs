@@ -3,6 +3,8 @@
 //! A release has no state of its own. Each run reads the version's phase and its replays, and continues from there.
 
 mod canary;
+mod running;
+mod sample;
 mod stop;
 
 use std::collections::BTreeMap;
@@ -16,10 +18,9 @@ use tokio::time::{Instant, sleep};
 pub use self::stop::Stop;
 use super::Change;
 use super::replays::delete_superseded;
-use super::sample::{SampleSettings, Sampler};
 use super::status::{describe, has_workers, record, record_of, require_known, served_queues, version_in};
 use crate::candidate::Candidate;
-use crate::pipeline::Plan;
+use crate::pipeline::Queue;
 use crate::{CanaryOptions, Diff, Judgement, PromoteOptions, Replay, safety};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,6 +65,8 @@ pub struct Release<'a> {
     /// if they were removed, so that one command can confirm everything.
     unconfirmed: Vec<String>,
     judgement: Option<Judgement>,
+    /// Those of both versions and of the sample, each with the operator that the new version replaces.
+    queues: BTreeMap<String, Queue>,
 }
 
 /// Runs `work`, and says meanwhile that the release waits for `what`.
@@ -95,7 +98,7 @@ impl<'a> Release<'a> {
             Stop { next: Some(next), ..Stop::from(error) }
         };
         let options = &mut settings.promotion;
-        let status = match options.expected(version).wait(&mut control, app, progress).await {
+        let status = match options.wait_for_workers(&mut control, app, version, progress).await {
             Err(error) if error.code() == "TARGET_NOT_FOUND" => return Err(unknown(error)),
             status => status?,
         };
@@ -104,18 +107,18 @@ impl<'a> Release<'a> {
         }
         let mut candidate = Candidate::of_app(&connect.client().await?, &mut control, &status, version).await?;
         candidate.is_release = true;
-        let starting = options.expected(version).missing(&status);
+        let starting = options.unserved(&status, version);
         let live = version_in(&status, AppPhase::Live).into_iter().flat_map(|live| &live.queues);
         let mut unconfirmed = Vec::from_iter(live.map(|queue| queue.topic.clone()));
         unconfirmed.retain(|it| !options.remove.contains(it) && !starting.contains(it));
-        unconfirmed.retain(|topic| candidate.queues.iter().all(|queue| queue.topic != *topic));
+        unconfirmed.retain(|topic| candidate.queue(topic).is_none());
         if candidate.phase == AppPhase::Canary {
             // The run that started the canary has confirmed these.
             options.remove.append(&mut unconfirmed);
             options.accept.extend_from_slice(&candidate.last_verdict.accepted);
         }
         options.remove.extend_from_slice(&unconfirmed);
-        Ok(Self { connect, progress, settings, candidate, unconfirmed, judgement: None })
+        Ok(Self { connect, progress, settings, candidate, unconfirmed, judgement: None, queues: BTreeMap::new() })
     }
 
     /// Whether nothing is left to do.
@@ -162,37 +165,6 @@ impl<'a> Release<'a> {
         Ok(require_known(&served_queues(app, version)?, &self.settings.recorded)?)
     }
 
-    /// Plans a replay from each queue at which pipelines start.
-    async fn sample(&mut self) -> Result<(Sampler<'a>, Vec<Plan>), Stop> {
-        let ReleaseSettings { promotion, .. } = &self.settings;
-        let settings = SampleSettings {
-            size: self.settings.sample.unwrap_or(ReleaseSettings::sample_default(self.settings.baseline)),
-            baseline: self.settings.baseline,
-            recorded: self.settings.recorded.clone(),
-            removed: promotion.remove.clone(),
-            own: promotion.queue_checks.keys().cloned().collect(),
-            min_jobs: promotion.check.min_jobs.unwrap_or(1),
-            starts_over: self.settings.retry,
-        };
-        let Candidate { app, version, operators, .. } = &self.candidate;
-        let mut sampler = Sampler::new(self.connect, app, version, operators, settings, self.progress).await?;
-        let plans = waiting_for("a sample of the retained jobs", self.progress, sampler.plan()).await?;
-        for queue in &mut self.candidate.queues {
-            let Some(task) = sampler.tasks.get(&queue.topic) else { continue };
-            queue.not_run = task.not_run.clone();
-            queue.has_results = task.has_jobs;
-            if self.settings.allow_unevaluated && (!queue.is_new || queue.not_run.is_some()) {
-                self.settings.promotion.without_replay.push(queue.topic.clone());
-            }
-        }
-        self.check_declarations()?;
-        if let Some(missing) = sampler.missing_workers(&plans).await?.first() {
-            let next = format!("start the workers with `--replays also`, and run `{}`", self.settings.command);
-            return Err(Stop::new(missing, next));
-        }
-        Ok((sampler, plans))
-    }
-
     fn check_declarations(&self) -> Result<(), Stop> {
         let Candidate { version, operators, queues, .. } = &self.candidate;
         if operators.is_empty() && self.is_upgrade() {
@@ -233,7 +205,7 @@ impl<'a> Release<'a> {
         Box::pin(self.check()).await?;
         let mut lines = Vec::new();
         if self.settings.promotion.hotfix.is_none() {
-            for plan in Box::pin(self.sample()).await?.1 {
+            for plan in Box::pin(self.sample()).await? {
                 lines.push(format!("replay {} of {}", counted(plan.shape.job_count, "job"), plan.shape.source));
                 lines.extend(plan.lines().into_iter().map(|line| format!("  {line}")));
             }
@@ -254,9 +226,9 @@ impl<'a> Release<'a> {
     /// A check before the replays fails, or a replay cannot be run.
     pub async fn replay(&mut self) -> Result<Vec<Replay>, Stop> {
         Box::pin(self.check()).await?;
-        let (sampler, plans) = Box::pin(self.sample()).await?;
+        let plans = Box::pin(self.sample()).await?;
         delete_superseded(&mut self.connect.control().await?, &self.candidate.app, self.progress).await?;
-        Ok(Box::pin(sampler.run(plans)).await?.into_iter().map(|(replay, _)| replay).collect())
+        Ok(Box::pin(self.run(plans)).await?)
     }
 
     /// Replays, compares and asks the gate, unless it is a hotfix. The cluster stores a failure as a refusal.

@@ -3,11 +3,10 @@
 use arqon_admin::{Connector, Control, Error, Point, Progress, ProgressFn};
 use arqon_proto::wire::{AppPhase, AppQueueStatus, AppStatus, ReplayChange};
 
-use super::queues::ExpectedQueues;
 use super::status::{describe, record, require_known, served_queues, version_in};
 use crate::candidate::Candidate;
 use crate::pipeline::{self, PipelineOptions, PlanOptions, Selection};
-use crate::{Replay, StartOptions, safety, start, until_done};
+use crate::{PromoteOptions, Replay, StartOptions, safety, start, until_done};
 
 /// An app's replay allows no effects: each replayed handover would start live jobs, on queues that are replayed too.
 const UNDECLARED_ALTERNATIVES: &str = ", or leave a queue out with --skip QUEUE, or repeat the effects of one queue with \
@@ -49,7 +48,7 @@ pub async fn replay(
         return Box::pin(replay_pipelines(connect, &app, version, &queues, &options, progress)).await;
     }
     // The tasks of a worker that has just started register one by one.
-    let unserved = ExpectedQueues { version, named: &[], removed: &[] }.missing(&app);
+    let unserved = PromoteOptions::default().unserved(&app, version);
     if let Some(topic) = unserved.iter().find(|topic| !options.skip.contains(topic)) {
         let remedy = format!("start one, or pass --skip {topic}");
         return Err(Error::failed(format!("{}@{version} has no worker on {topic} yet; {remedy}", app.name)));
@@ -115,7 +114,7 @@ async fn replay_pipelines(
     }
     let mut replays = Vec::new();
     for plan in &plans {
-        replays.push(pipeline::start(connect, plan, "", 0, progress).await?);
+        replays.push(pipeline::start(connect, plan, Default::default(), progress).await?);
     }
     until_done(connect, &replays, progress).await
 }

@@ -10,10 +10,7 @@ use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, From};
 
 use super::{Producer, Reference, Tally};
 use crate::inputs::Inputs;
-use crate::{Replay, calls, contents, publish_times, skipped_jobs};
-
-/// The most operator IDs that a warning lists.
-const ID_COUNT_MAX: usize = 5;
+use crate::{Replay, calls, contents, publish_times};
 
 /// Adds the results of the replay and of its `baseline`, and then the original ones.
 pub(super) async fn read(
@@ -29,12 +26,6 @@ pub(super) async fn read(
         Originals { client, replay, topic, first_ms: tally.found.times_ms[0], operators: BTreeSet::new() };
     originals.choose(known, tally).await?;
     let (jobs, operators) = read_replayed(client, replay, |job, outcome| tally.put_new(job, outcome)).await?;
-    if operators.len() > 1 {
-        let (name, ids) = (replay.operator(), Vec::from_iter(operators.iter().take(ID_COUNT_MAX)));
-        let warning =
-            format!("{name} matches several operators, such as {ids:?}; select one with --operator ID@VERSION");
-        tally.found.warnings.push(warning);
-    }
     if let Some(baseline) = baseline {
         read_replayed(client, baseline, |job, outcome| tally.put_baseline(job, outcome, baseline)).await?;
         tally.put_inputs(Inputs::new(client, &replay.spec.source, None), jobs.keys().copied().collect()).await?;
@@ -51,10 +42,6 @@ pub(super) async fn read(
         tally.comparison.add_missing(replay.completion().0.saturating_sub(jobs.len() as u64));
     }
     originals.add(jobs, &operators, tally).await?;
-    let skipped = skipped_jobs(client, replay).await?;
-    tally.comparison.add_skipped(skipped.count);
-    tally.found.warnings.extend(skipped.reason.clone());
-    tally.found.skipped_reason = skipped.reason;
     Ok(())
 }
 
@@ -125,8 +112,8 @@ impl Originals<'_> {
         if groups.len() > 1 {
             let ambiguous =
                 format!("the groups {groups:?} all have results for these jobs; choose the original ones with --group");
-            // Differences between the groups would be taken for noise, and another group's failures would hide new ones.
-            if tally.plan.has_baseline || tally.is_for_promotion {
+            // Differences between the groups would be taken for noise.
+            if tally.plan.has_baseline {
                 return Err(Error::invalid_argument(ambiguous));
             }
             tally.found.warnings.push(format!("{ambiguous} (by default, the first result of each job is used)"));

@@ -57,19 +57,23 @@ pub(crate) struct Reference<'a> {
 
 /// What the comparison itself does not show.
 #[derive(Default)]
-pub(crate) struct Found {
+pub struct Found {
+    /// By topic, for the source and the steps that the compared jobs reached.
     pub steps: BTreeMap<String, StepCoverage>,
+    /// The versions that produced the reference results, in the queues that the replay is named after.
     pub old_versions: BTreeSet<String>,
+    /// The worker groups that produced the original results of a queue.
     pub groups: BTreeSet<String>,
     /// When the first and the last job were published.
     pub times_ms: [Option<u64>; 2],
+    /// The jobs that succeeded in the new version.
     pub success_count: u64,
+    /// The jobs whose original results come from the replayed version itself.
     pub own_count: usize,
+    /// The jobs that were left out, because the live version did not produce their original results.
     pub not_live_count: usize,
     /// Recorded jobs that have expected values.
     pub labelled_count: usize,
-    /// Why the replay could not run some jobs.
-    pub skipped_reason: Option<String>,
     pub warnings: Vec<String>,
 }
 
@@ -78,9 +82,9 @@ pub(crate) struct Tally<'a> {
     pub replay: &'a Replay,
     pub plan: &'a Plan,
     pub options: &'a DiffOptions,
-    pub is_for_promotion: bool,
     pub comparison: Comparison,
     pub found: Found,
+    is_for_promotion: bool,
     live: &'a LiveVersions,
     baseline_mismatch_count: usize,
     /// Recorded successes that now fail in both versions: those of earlier versions, and those of the live one.

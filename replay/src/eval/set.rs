@@ -91,7 +91,7 @@ impl Set {
         let cases = stream::try_unfold((reader, uploader), next_case).boxed();
         // Unlike a replay of history it may have effects: no other client has its cases, so none can repeat them.
         let spec = ReplaySpec { effects: allow_effects, ..Default::default() };
-        let replay = pipeline::store(connect, plan, spec, progress).await?;
+        let replay = pipeline::start(connect, plan, spec, progress).await?;
         pipeline::drive(connect, &replay, Some(cases), progress).await
     }
 }

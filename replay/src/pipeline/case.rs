@@ -137,12 +137,14 @@ impl Step {
 
     /// About how many bytes of memory it takes. The members' payloads count at their own steps.
     pub(super) fn size(&self) -> usize {
-        let size_of_event = |event: &Event| {
-            let headers: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-            event.payload.len() + event.key.len() + headers
-        };
-        size_of::<Self>() + size_of_event(&self.input) + self.result.as_ref().map_or(0, size_of_event)
+        memory_size(&self.input) + self.result.as_ref().map_or(0, memory_size)
     }
+}
+
+/// About how many bytes of memory an event takes.
+pub(super) fn memory_size(event: &Event) -> usize {
+    let headers: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    size_of::<Event>() + headers + event.key.len() + event.payload.len()
 }
 
 /// Whether two events have the same schema, key, success, payload and artifacts.

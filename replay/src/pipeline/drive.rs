@@ -15,28 +15,26 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use uuid::Uuid;
 
+use super::feeder::is_transient;
 use super::journal::Journal;
 use super::plan::Side;
 use super::runner::{OpenCase, Runner};
 use super::trial::Trial;
 use super::walk::walk;
 use super::{Case, Cases, Plan, Step, Trace, history};
-use crate::Replay;
-use crate::wait::watch;
+use crate::{Replay, waiting_reason};
 
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How often to report missing workers.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to report what a replay waits for.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 const OPEN_CASE_COUNT_MAX: usize = 256;
-/// The errors of an outage that has outlasted the client's own retries.
-const OUTAGE_CODES: [&str; 6] =
-    ["UNREACHABLE", "CONNECTION_LOST", "TIMED_OUT", "NOT_LEADER", "OVERLOADED", "UNKNOWN_OUTCOME"];
 
-/// Runs a pipeline replay until it is done or cancelled, and returns its final state.
+/// Runs a replay until it is done or cancelled, and returns its final state.
 ///
-/// Without `cases`, they are read from the history that the plan selects. A client that cannot run them only waits.
+/// Without `cases`, they are read from the history that the plan selects. A client that cannot run them only waits,
+/// as it does for the replay of one queue, which the broker runs.
 ///
 /// # Errors
 /// The replay is deleted, a case cannot be read, or the cluster rejects a request.
@@ -47,18 +45,17 @@ pub async fn drive(
     progress: ProgressFn<'_>,
 ) -> Result<Replay, Error> {
     let name = &replay.spec.name;
-    let plan = Plan::of(replay)?.ok_or_else(|| Error::invalid_argument(format!("replay {name} has no pipeline")))?;
-    if replay.has_ended() || (cases.is_none() && plan.selection.is_none()) {
-        return watch(connect, replay, progress).await;
-    }
-    let mut lease = Lease { connect, replay, progress, control: connect.control().await?, id: 0 };
+    let notice_at = Instant::now() + NOTICE_INTERVAL;
+    let mut lease = Lease { connect, replay, progress, control: connect.control().await?, id: 0, notice_at };
+    let can_run = |plan: &Plan| !replay.has_ended() && (cases.is_some() || plan.selection.is_some());
+    let Some(plan) = Plan::of(replay)?.filter(can_run) else { return lease.watch().await };
     loop {
         match lease.claim().await {
             Ok(now) if now.has_ended() => return Ok(now),
             Ok(_) => {}
             Err(error) if error.code() == "AUTHORIZATION_DENIED" && cases.is_none() => {
                 progress(Progress::Notice(format!("waiting for another client to run replay {name}: {error}")));
-                return watch(connect, replay, progress).await;
+                return lease.watch().await;
             }
             Err(error) => return Err(error),
         }
@@ -66,13 +63,11 @@ pub async fn drive(
         let outcome = run(&mut lease, &plan, cases.take(), &count).await;
         let report = ReplayDriver { jobs: count.load(Relaxed), done: outcome.is_ok(), ..Default::default() };
         // After an error, the response shows whether a cancellation or another driver has caused it.
-        let now = lease.send(report).await?;
+        let now = lease.poll(Some(report)).await?;
         match outcome {
             _ if now.has_ended() => return Ok(now),
             Err(error) if plan.selection.is_none() => return Err(error),
-            Err(error) if OUTAGE_CODES.contains(&error.code()) => {
-                progress(Progress::Notice(format!("{error}; retrying")));
-            }
+            Err(error) if is_transient(&error) => progress(Progress::Notice(format!("{error}; retrying"))),
             Err(error) if lease.is_held(&now) => {
                 return Err(error.with_advice(&format!("to continue, run `arqon replay status {name} --wait`")));
             }
@@ -186,6 +181,7 @@ struct Lease<'a> {
     progress: ProgressFn<'a>,
     control: Control,
     id: u64,
+    notice_at: Instant,
 }
 
 impl Lease<'_> {
@@ -206,9 +202,8 @@ impl Lease<'_> {
         let mut is_reported = self.id != 0;
         self.id = Uuid::new_v4().as_u64_pair().1;
         let mut jobs = self.replay.state.driver.as_ref().map_or(0, |driver| driver.jobs);
-        let mut notice_at = Instant::now() + NOTICE_INTERVAL;
         loop {
-            let now = self.send(ReplayDriver { jobs, ..Default::default() }).await?;
+            let now = self.poll(Some(ReplayDriver { jobs, ..Default::default() })).await?;
             if now.has_ended() || self.is_held(&now) {
                 return Ok(now);
             }
@@ -217,19 +212,18 @@ impl Lease<'_> {
             }
             let other = now.state.driver.unwrap_or_default();
             jobs = other.jobs;
-            self.report_waiting(&other.waits_for, &mut notice_at);
+            self.report_waiting(&other.waits_for);
             sleep(CLAIM_INTERVAL).await;
         }
     }
 
     /// Renews the lease until it is lost.
     async fn keep(&mut self, runner: &Runner, count: &AtomicU64) -> Error {
-        let mut notice_at = Instant::now() + NOTICE_INTERVAL;
         loop {
             sleep(RENEWAL_INTERVAL).await;
             let waits_for = timeout(RENEWAL_INTERVAL, runner.waits_for(&mut self.control)).await.unwrap_or_default();
-            self.report_waiting(&waits_for, &mut notice_at);
-            match self.send(ReplayDriver { jobs: count.load(Relaxed), waits_for, ..Default::default() }).await {
+            self.report_waiting(&waits_for);
+            match self.poll(Some(ReplayDriver { jobs: count.load(Relaxed), waits_for, ..Default::default() })).await {
                 Ok(now) if self.is_held(&now) => {}
                 Ok(_) => return self.lost(),
                 Err(error) => return error,
@@ -237,26 +231,44 @@ impl Lease<'_> {
         }
     }
 
-    fn report_waiting(&self, waits_for: &str, notice_at: &mut Instant) {
-        if !waits_for.is_empty() && *notice_at <= Instant::now() {
-            self.notify(&format!("is waiting: {waits_for}"));
-            *notice_at = Instant::now() + NOTICE_INTERVAL;
+    /// Waits without the lease until the replay has ended.
+    async fn watch(&mut self) -> Result<Replay, Error> {
+        loop {
+            let now = self.poll(None).await?;
+            if now.has_ended() {
+                return Ok(now);
+            }
+            self.report_waiting(&waiting_reason(&now, &[]).unwrap_or_default());
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Claims or renews the lease, and returns the replay's state. It retries through outages.
-    async fn send(&mut self, report: ReplayDriver) -> Result<Replay, Error> {
-        let message = wire::DriveReplayRequest {
-            name: self.replay.spec.name.clone(),
-            number: self.replay.state.number,
-            driver: Some(ReplayDriver { id: self.id, ..report }),
-        };
+    fn report_waiting(&mut self, waits_for: &str) {
+        if !waits_for.is_empty() && self.notice_at <= Instant::now() {
+            self.notify(&format!("is waiting: {waits_for}"));
+            self.notice_at = Instant::now() + NOTICE_INTERVAL;
+        }
+    }
+
+    /// The replay's state. With a `report`, it claims or renews the lease. It retries through outages.
+    async fn poll(&mut self, report: Option<ReplayDriver>) -> Result<Replay, Error> {
+        let driver = report.map(|report| ReplayDriver { id: self.id, ..report });
+        let number = self.replay.state.number;
         let mut is_new_connection = false;
-        let mut notice_at = Instant::now() + NOTICE_INTERVAL;
         loop {
-            let request = self.control.request(message.clone());
-            let status = match self.control.client().drive_replay(request).await {
-                Ok(response) => return Ok(response.into_inner().into()),
+            let name = self.replay.spec.name.clone();
+            let response = if driver.is_some() {
+                let request = self.control.request(wire::DriveReplayRequest { name, number, driver: driver.clone() });
+                self.control.client().drive_replay(request).await
+            } else {
+                let request = self.control.request(wire::DescribeReplayRequest { name, ..Default::default() });
+                self.control.client().describe_replay(request).await
+            };
+            let status = match response.map(|response| Replay::from(response.into_inner())) {
+                Ok(now) if now.state.number == number => return Ok(now),
+                Ok(now) => {
+                    return Err(Error::failed("it was deleted, and another replay has its name").at(now.spec.name));
+                }
                 Err(status) => status,
             };
             let code = status.code();
@@ -265,9 +277,9 @@ impl Lease<'_> {
                 Code::NotFound | Code::PermissionDenied | Code::InvalidArgument => return Err(error),
                 // A new connection rereads the token file.
                 Code::Unauthenticated if is_new_connection => return Err(error),
-                _ => self.report_waiting(&error.to_string(), &mut notice_at),
+                _ => self.report_waiting(&error.to_string()),
             }
-            sleep(RETRY_DELAY).await;
+            sleep(POLL_INTERVAL).await;
             is_new_connection = match self.connect.control().await {
                 Ok(control) => {
                     self.control = control;

@@ -6,14 +6,12 @@
 mod backlog;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use antidote::Mutex;
 use arqon_admin::{Connector, Control, Error, ErrorKind};
 use arqon_proto::{LARGE_PAYLOAD_HEADER, NEEDS_HEADER, Record, job_stamp_of, limits, wire};
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, NewEvent, ProducerOptions, Start};
-use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -40,8 +38,6 @@ pub(super) struct Feeder {
     used_count: usize,
     /// Counts the jobs without a key, which go to the partitions in turn.
     keyless_count: AtomicUsize,
-    /// Why the feeder has ended.
-    error: OnceLock<Error>,
 }
 
 struct Partition {
@@ -51,17 +47,16 @@ struct Partition {
 }
 
 impl Feeder {
-    /// Starts a child with the parent's rate. The future, which the caller must poll, feeds it and reads its results.
-    /// It retries through outages, and ends only with a permanent error, such as a removed child.
-    pub(super) async fn start<'a>(
-        connect: &'a dyn Connector,
+    /// Starts a child with the parent's rate. The rest of the result is for [`Self::serve`].
+    pub(super) async fn start(
+        connect: &dyn Connector,
         client: Client,
         parent: &Replay,
         driver: u64,
         index: usize,
         topic: &str,
         operator: &Operator,
-    ) -> Result<(Arc<Self>, BoxFuture<'a, Error>), Error> {
+    ) -> Result<(Self, Control, Consumer), Error> {
         let spec = wire::ReplaySpec {
             name: format!("step-{driver:x}-{index}"),
             source: topic.to_owned(),
@@ -80,27 +75,13 @@ impl Feeder {
         let results = retry(|| client.consumer(&replay.spec.results, options.clone())).await?.with_payload_references();
         let mut partitions = Vec::new();
         for range in &replay.spec.ranges {
-            let backlog = Backlog::new(range.first, results.position().offset(range.partition).unwrap_or(0));
-            partitions.push(Partition {
-                index: range.partition,
-                backlog: Mutex::new(backlog),
-                job_added: Notify::new(),
-            });
+            let backlog =
+                Mutex::new(Backlog::new(range.first, results.position().offset(range.partition).unwrap_or(0)));
+            partitions.push(Partition { index: range.partition, backlog, job_added: Notify::new() });
         }
         let used_count = partitions.len().min(queue.key_partition_count() as usize);
         let keyless_count = AtomicUsize::new(0);
-        let child = Arc::new(Self {
-            replay,
-            client,
-            partitioner,
-            partitions,
-            used_count,
-            keyless_count,
-            error: OnceLock::new(),
-        });
-        let feeder = child.clone();
-        let serving: BoxFuture<'a, Error> = Box::pin(async move { child.serve(connect, control, results).await });
-        Ok((feeder, serving))
+        Ok((Self { replay, client, partitioner, partitions, used_count, keyless_count }, control, results))
     }
 
     /// The job's one result, failures included.
@@ -119,15 +100,8 @@ impl Feeder {
         let job = Event { id, time_ms, schema, key: key.clone(), headers, payload, ..Default::default() };
         let result = self.partitions[index].backlog.lock().push(job.into());
         self.partitions[index].job_added.notify_one();
-        if self.error.get().is_none()
-            && let Ok(result) = result.await
-        {
-            return Ok(result);
-        }
-        match self.error.get() {
-            Some(error) => Err(error.clone()),
-            None => Ok(Event { key, ..self.failed_result("the worker acknowledged the job without a result") }),
-        }
+        let failed = |_| Event { key, ..self.failed_result("the worker acknowledged the job without a result") };
+        Ok(result.await.unwrap_or_else(failed))
     }
 
     /// If it has open jobs: the state of the child replay, or why the queue takes none.
@@ -142,18 +116,17 @@ impl Feeder {
         }
     }
 
-    async fn serve(&self, connect: &dyn Connector, control: Control, results: Consumer) -> Error {
+    /// Feeds the child and reads its results. It retries through outages, and ends only with a permanent error, such as
+    /// a removed child. The open jobs then get no result.
+    pub(super) async fn serve(&self, connect: &dyn Connector, control: Control, results: Consumer) -> Error {
         let mut feeding = FuturesUnordered::new();
         for partition in &self.partitions {
             feeding.push(self.feed(connect, control.clone(), partition));
         }
-        let error = tokio::select! {
+        tokio::select! {
             Some(error) = feeding.next() => error,
             error = self.read_results(results) => error,
-        };
-        let error = self.error.get_or_init(|| error).clone();
-        self.partitions.iter().for_each(|partition| partition.backlog.lock().stop_awaiting(u64::MAX));
-        error
+        }
     }
 
     async fn read_results(&self, mut results: Consumer) -> Error {
@@ -184,7 +157,14 @@ impl Feeder {
             let name = self.replay.spec.name.clone();
             let number = self.replay.state.number;
             let request = wire::FeedReplayRequest { name, number, partition: partition.index, first, jobs };
-            let response = send(connect, &mut control, request).await;
+            let request = control.request(request);
+            let response = control.client().feed_replay(request).await.map(tonic::Response::into_inner);
+            let needs_token = response.as_ref().is_err_and(|status| status.code() == tonic::Code::Unauthenticated);
+            // A new connection rereads the token file. If that does not help, the lease's renewal ends the run.
+            if needs_token && let Ok(renewed) = connect.control().await {
+                control = renewed;
+            }
+            let response = response.map_err(Error::from);
             partition.backlog.lock().last_error = response.as_ref().err().cloned();
             pause = match response {
                 Ok(window) => match partition.backlog.lock().on_window(window) {
@@ -192,7 +172,7 @@ impl Feeder {
                     Ok(()) => (2 * pause).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX),
                     Err(error) => return error,
                 },
-                Err(error) if is_transient(&error) || error.code() == "QUOTA_EXCEEDED" => POLL_INTERVAL,
+                Err(error) if needs_token || is_transient(&error) || error.code() == "QUOTA_EXCEEDED" => POLL_INTERVAL,
                 Err(error) => return error,
             };
             if !pause.is_zero() {
@@ -282,24 +262,8 @@ async fn start_child(connect: &dyn Connector, spec: &wire::ReplaySpec) -> Result
     Ok((control, replay))
 }
 
-async fn send(
-    connect: &dyn Connector,
-    control: &mut Control,
-    request: wire::FeedReplayRequest,
-) -> Result<wire::FeedReplayResponse, Error> {
-    let again = wire::FeedReplayRequest { name: request.name.clone(), jobs: Vec::new(), ..request };
-    let request = control.request(request);
-    let mut response = control.client().feed_replay(request).await;
-    if response.as_ref().is_err_and(|status| status.code() == tonic::Code::Unauthenticated) {
-        // A new connection rereads the token file.
-        *control = connect.control().await?;
-        let request = control.request(again);
-        response = control.client().feed_replay(request).await;
-    }
-    Ok(response?.into_inner())
-}
-
-fn is_transient(error: &Error) -> bool {
+/// Whether it is the error of an outage.
+pub(super) fn is_transient(error: &Error) -> bool {
     match error.code() {
         "NOT_LEADER" | "OVERLOADED" | "RATE_LIMIT_EXCEEDED" | "UNKNOWN_OUTCOME" => true,
         "UNREACHABLE" | "CONNECTION_LOST" | "TIMED_OUT" => true,

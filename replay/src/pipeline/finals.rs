@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use arqon_admin::Error;
 use arqon_compare::Job;
 use arqon_sdk::{Client, Event};
-use prost::Message;
 
-use super::{journal, trial::Trial};
+use super::{Trials, trial::Trial};
 use crate::Replay;
 
 /// What the journal has of one job.
@@ -34,16 +33,9 @@ impl Finals {
     /// # Errors
     /// The journal cannot be read.
     pub async fn read(client: &Client, replay: &Replay, partition: u32, offset: u64) -> Result<Self, Error> {
-        let wanted = Job { partition, offset };
-        let mut found: Option<Trial> = None;
-        journal::read(client, replay, |job, bytes| {
-            if job == wanted && found.is_none() {
-                found = Some(Trial::decode(bytes).map_err(Error::failed)?);
-            }
-            Ok(())
-        })
-        .await?;
-        let trial = found.unwrap_or_default();
+        let trials = Trials::download(client, replay).await?;
+        let job = Job { partition, offset };
+        let trial = if trials.jobs().contains(&job) { trials.get(job)? } else { Trial::default() };
         let mut finals = Self { input: trial.input.map(Event::from), ..Self::default() };
         for (side, run) in [trial.old, trial.new].into_iter().enumerate() {
             for last in run.unwrap_or_default().finals {

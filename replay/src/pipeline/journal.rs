@@ -21,8 +21,8 @@ use crate::Replay;
 const SCHEMA: &str = "arqonbus.replay.trial.v1";
 const PART_HEADER: &str = "trial-part";
 const PART_SIZE: usize = 512 << 10;
-/// The bytes of trials that are kept until their acknowledgement has been checked.
-const PENDING_SIZE_MAX: usize = 1 << 20;
+/// The parts whose acknowledgement has not been checked.
+const PENDING_COUNT_MAX: usize = 1_024;
 
 /// Appends the trials of one driver.
 pub(super) struct Journal {
@@ -30,60 +30,46 @@ pub(super) struct Journal {
     topic: String,
     driver: u64,
     write_count: u64,
-    pending: VecDeque<(Bytes, Vec<Delivery>)>,
-    pending_size: usize,
+    pending: VecDeque<Delivery>,
 }
 
 impl Journal {
     /// Also returns the jobs that have a trial.
     pub(super) async fn open(client: &Client, replay: &Replay, driver: u64) -> Result<(Self, HashSet<Job>), Error> {
         let mut jobs = HashSet::new();
-        read(client, replay, |job, _| {
-            jobs.insert(job);
+        read(client, replay, |trial| {
+            jobs.insert(trial.job());
             Ok(())
         })
         .await?;
         let options = ProducerOptions { partition: Some(0), linger: Duration::from_millis(5), ..Default::default() };
         let producer = client.producer(&replay.spec.results, options).await?;
         let topic = replay.spec.results.clone();
-        Ok((Self { producer, topic, driver, write_count: 0, pending: VecDeque::new(), pending_size: 0 }, jobs))
+        Ok((Self { producer, topic, driver, write_count: 0, pending: VecDeque::new() }, jobs))
     }
 
     /// The trial is known to be stored only after [`Self::flush`].
     pub(super) async fn append(&mut self, trial: Trial) -> Result<(), Error> {
-        self.confirm(PENDING_SIZE_MAX).await?;
-        self.send(trial.encode_to_vec().into()).await
+        self.confirm(PENDING_COUNT_MAX).await?;
+        let trial = Bytes::from(trial.encode_to_vec());
+        self.write_count += 1;
+        let count = trial.len().div_ceil(PART_SIZE);
+        for (index, part) in trial.chunks(PART_SIZE).enumerate() {
+            let header = format!("{}/{}/{index}/{count}", self.driver, self.write_count);
+            let event = NewEvent::new(trial.slice_ref(part)).schema(SCHEMA).header(PART_HEADER, header);
+            self.pending.push_back(self.producer.send(event).await.map_err(arqon_sdk::Error::from)?);
+        }
+        Ok(())
     }
 
     pub(super) async fn flush(&mut self) -> Result<(), Error> {
         self.confirm(0).await
     }
 
-    async fn send(&mut self, trial: Bytes) -> Result<(), Error> {
-        self.write_count += 1;
-        let count = trial.len().div_ceil(PART_SIZE);
-        let mut deliveries = Vec::new();
-        for (index, part) in trial.chunks(PART_SIZE).enumerate() {
-            let header = format!("{}/{}/{index}/{count}", self.driver, self.write_count);
-            let event = NewEvent::new(trial.slice_ref(part)).schema(SCHEMA).header(PART_HEADER, header);
-            deliveries.push(self.producer.send(event).await.map_err(arqon_sdk::Error::from)?);
-        }
-        self.pending_size += trial.len();
-        self.pending.push_back((trial, deliveries));
-        Ok(())
-    }
-
-    /// Waits until at most `size` bytes are unconfirmed. Writes a trial again if an outage may have lost a part.
-    async fn confirm(&mut self, size: usize) -> Result<(), Error> {
-        while self.pending_size > size
-            && let Some((trial, deliveries)) = self.pending.pop_front()
-        {
-            self.pending_size -= trial.len();
-            match futures_util::future::try_join_all(deliveries).await {
-                Ok(_) => {}
-                Err(error) if error.is_transient() => self.send(trial).await?,
-                Err(error) => return Err(write_failed(Error::from(error), &self.topic)),
-            }
+    /// Waits until at most `count` parts are unconfirmed. After an outage, the next run repeats the cases that it lacks.
+    async fn confirm(&mut self, count: usize) -> Result<(), Error> {
+        for delivery in self.pending.drain(..self.pending.len().saturating_sub(count)) {
+            delivery.await.map_err(|error| write_failed(error.into(), &self.topic))?;
         }
         Ok(())
     }
@@ -113,9 +99,10 @@ impl Trials {
         let mut file = tempfile::tempfile().map_err(file_failed)?;
         let mut spans = BTreeMap::new();
         let mut position = 0;
-        read(client, replay, |job, bytes| {
-            if let Entry::Vacant(entry) = spans.entry(job) {
-                file.write_all(bytes).map_err(file_failed)?;
+        read(client, replay, |trial| {
+            if let Entry::Vacant(entry) = spans.entry(trial.job()) {
+                let bytes = trial.encode_to_vec();
+                file.write_all(&bytes).map_err(file_failed)?;
                 entry.insert((position, bytes.len()));
                 position += bytes.len() as u64;
             }
@@ -147,8 +134,8 @@ fn file_failed(error: std::io::Error) -> Error {
 /// The queues that cases have reached, and that the replay's plan lacks.
 pub(crate) async fn unplanned_queues(client: &Client, replay: &Replay) -> Result<BTreeSet<String>, Error> {
     let mut queues = BTreeSet::new();
-    read(client, replay, |_, bytes| {
-        queues.extend(Trial::decode(bytes).map_err(Error::failed)?.unplanned);
+    read(client, replay, |trial| {
+        queues.extend(trial.unplanned);
         Ok(())
     })
     .await?;
@@ -159,7 +146,7 @@ pub(crate) async fn unplanned_queues(client: &Client, replay: &Replay) -> Result
 pub(super) async fn read(
     client: &Client,
     replay: &Replay,
-    mut visit: impl FnMut(Job, &[u8]) -> Result<(), Error>,
+    mut visit: impl FnMut(Trial) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let topic = &replay.spec.results;
     let options = ConsumerOptions { from: Start::Earliest, stop_at_end: true, ..Default::default() };
@@ -168,9 +155,9 @@ pub(super) async fn read(
     while let Some(event) = consumer.next().await? {
         let header = event.headers.get(PART_HEADER).filter(|_| &*event.schema == SCHEMA);
         if let Some(bytes) = header.and_then(|header| parts.add(header, &event.payload)) {
-            let trial = Trial::decode(bytes.clone())
-                .map_err(|error| Error::failed(error).at(format!("{topic}/0/{}", event.offset)))?;
-            visit(trial.job(), &bytes)?;
+            visit(
+                Trial::decode(bytes).map_err(|error| Error::failed(error).at(format!("{topic}/0/{}", event.offset)))?,
+            )?;
         }
     }
     Ok(())

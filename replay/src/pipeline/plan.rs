@@ -5,15 +5,16 @@ mod workers;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use arqon_admin::{Connector, Error};
 use arqon_proto::wire::{ErrorCode, TopicDescription};
-use arqon_sdk::Event;
+use arqon_sdk::{Client, Event};
 use serde::{Deserialize, Serialize};
 
 use self::versions::Versions;
 pub use self::workers::MissingWorker;
-pub(crate) use self::workers::Workers;
+pub(crate) use self::workers::missing_workers;
 use super::Step;
 use crate::Replay;
 use crate::live::LiveVersions;
@@ -93,6 +94,16 @@ impl Queue {
     pub(crate) fn of(topic: &TopicDescription) -> Self {
         let not_run = topic.exclusive.then_some(NotRun::Exclusive);
         Self { results_topic: topic.results_topic.clone(), not_run, ..Self::default() }
+    }
+
+    /// `None` if it does not exist, or the token may not use it.
+    pub(crate) async fn describe(client: &Client, topic: &str) -> Result<Option<Self>, Error> {
+        match client.describe_topic(topic).await {
+            Err(it) if matches!(it.code(), Some(ErrorCode::TargetNotFound | ErrorCode::AuthorizationDenied)) => {
+                Ok(None)
+            }
+            described => Ok(Some(Self::of(&described?))),
+        }
     }
 }
 
@@ -198,10 +209,10 @@ impl Plan {
         selection: Option<Selection>,
         options: &PlanOptions,
     ) -> Result<Self, Error> {
-        let mut workers = Workers::list(connect).await?;
+        let mut control = connect.control().await?;
         if selection.is_some() {
             // The newest result may be that of a canary, or of a version that was rolled back.
-            let live = LiveVersions::list(&mut connect.control().await?).await?;
+            let live = LiveVersions::list(&mut control).await?;
             let candidate = options.app.as_ref().map(|(_, version)| version.as_str());
             for (topic, queue) in &mut shape.queues {
                 if let Some(version) = live.of(topic, &queue.operator).filter(|it| Some(*it) != candidate) {
@@ -209,20 +220,11 @@ impl Plan {
                 }
             }
         }
-        let versions = Versions::find(&mut workers, &shape, options, selection.is_none()).await?;
-        let added = versions.queues_outside(&shape);
-        if !added.is_empty() {
-            let client = connect.client().await?;
-            for topic in added {
-                match client.describe_topic(&topic).await {
-                    Ok(found) => _ = shape.queues.insert(topic, Queue::of(&found)),
-                    // An app also has tasks that this pipeline never calls. A case that does is unjudged.
-                    Err(error)
-                        if matches!(error.code(), Some(ErrorCode::TargetNotFound | ErrorCode::AuthorizationDenied)) => {
-                    }
-                    Err(error) => return Err(error.into()),
-                }
-            }
+        let versions = Versions::find(&mut control, &shape, options, selection.is_none()).await?;
+        let client = connect.client().await?;
+        for topic in versions.queues_outside(&shape) {
+            // An app also has tasks that this pipeline never calls. A case that does is unjudged.
+            shape.queues.extend(Queue::describe(&client, &topic).await?.map(|queue| (topic, queue)));
         }
         let steps = versions.actions(&shape, options)?;
         let app = options.app.as_ref().map(|(name, version)| format!("{name}@{version}")).unwrap_or_default();
@@ -261,7 +263,7 @@ impl Plan {
     /// # Errors
     /// The cluster is unreachable.
     pub async fn missing_workers(&self, connect: &dyn Connector) -> Result<Vec<MissingWorker>, Error> {
-        Workers::list(connect).await?.missing(self.runs()).await
+        missing_workers(connect, self.runs(), Duration::ZERO).await
     }
 
     /// The operator and version on which the replay runs a queue.

@@ -1,7 +1,6 @@
 //! Runs the jobs of all open cases on workers, in bounded memory.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -41,7 +40,7 @@ pub(super) struct Runner {
 #[derive(Default)]
 struct LazyFeeder {
     wanted: Notify,
-    started: SetOnce<Arc<Feeder>>,
+    started: SetOnce<Feeder>,
     /// Since when its open jobs have had no worker.
     unserved_since: Mutex<Option<Instant>>,
     /// Set once a release no longer waits for this old version.
@@ -68,9 +67,9 @@ impl Runner {
             feeding.push(async move {
                 lazy.wanted.notified().await;
                 match Feeder::start(connect, self.client.clone(), parent, driver, index, topic, operator).await {
-                    Ok((feeder, failure)) => {
+                    Ok((feeder, control, results)) => {
                         _ = lazy.started.set(feeder);
-                        failure.await.at(topic)
+                        lazy.started.wait().await.serve(connect, control, results).await.at(topic)
                     }
                     Err(error) => error.at(topic),
                 }

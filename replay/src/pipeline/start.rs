@@ -2,42 +2,24 @@
 
 use arqon_admin::{Connector, Control, Error, Progress, ProgressFn};
 use arqon_proto::wire;
-use tokio::time::sleep;
 
-use super::plan::{MissingWorker, Operator, Plan, Side};
+use super::plan::{MissingWorker, Operator, Plan, Side, missing_workers};
 use crate::start::REGISTRATION_LAG;
 use crate::{Replay, list_operators, safety};
 
 /// Stores the plan as a replay, and reports its steps and missing workers as notices.
 ///
-/// An empty `name` is generated. `rate` is in jobs per second at each step; 0 means no limit.
+/// `spec` may have a name, a rate in jobs per second at each step, and for a set the permission for effects.
 ///
 /// # Errors
 /// A step has no version or has not declared `replay_safe`, or the control plane rejects the request.
 pub async fn start(
     connect: &dyn Connector,
     plan: &Plan,
-    name: &str,
-    rate: u32,
-    progress: ProgressFn<'_>,
-) -> Result<Replay, Error> {
-    let spec = wire::ReplaySpec { name: name.to_owned(), rate, ..Default::default() };
-    store(connect, plan, spec, progress).await
-}
-
-/// Checks the workers of the plan, and stores it.
-pub(crate) async fn store(
-    connect: &dyn Connector,
-    plan: &Plan,
     spec: wire::ReplaySpec,
     progress: ProgressFn<'_>,
 ) -> Result<Replay, Error> {
-    subject(plan)?;
-    let mut missing = plan.missing_workers(connect).await?;
-    if !missing.is_empty() {
-        sleep(REGISTRATION_LAG).await;
-        missing = plan.missing_workers(connect).await?;
-    }
+    let missing = missing_workers(connect, plan.runs(), REGISTRATION_LAG).await?;
     if !spec.effects {
         check_declarations(connect, plan).await?;
     }

@@ -5,10 +5,9 @@ use arqon_compare::RuleWarning;
 use arqon_proto::wire::{self, AppPhase, Canary, Promotion, VersionVerdict};
 use arqon_sdk::Client;
 
-use super::{Admission, PromoteError, PromoteOptions, last_promotion, list_promotions, retire};
+use super::{Admission, PromoteError, PromoteOptions, last_promotion, list_promotions};
 use crate::candidate::Candidate;
-use crate::lifecycle::list_versions;
-use crate::{Replay, evidence_warnings, list_operators};
+use crate::{Replay, evidence_warnings, list_operators, safety};
 
 const PIPELINE_REFUSAL: &str = "a pipeline replay promotes a queue only if it replays history, and exactly one queue has \
     a new version; promote the app, or replay one new version at a time";
@@ -59,8 +58,8 @@ pub async fn promote(
     };
     let mut candidate = Candidate::of_operator(client, control, &target, phase, verdicts).await?;
     if running.is_none() {
-        let replay = promoted_replay(control, name).await?;
-        if replay.spec.is_pipeline() {
+        let replay = Replay::describe(control, name).await?;
+        if replay.spec.is_pipeline() && only_new_step(&replay).is_none() {
             return Err(Error::failed(format!("cannot promote {name}: {PIPELINE_REFUSAL}")).into());
         }
         candidate.compare(control, &[replay], &options, progress).await?;
@@ -88,45 +87,6 @@ pub async fn promote(
     let completed = canary.iter().filter(|_| running.is_some());
     completed.flat_map(evidence_warnings).for_each(|warning| progress(Progress::Warning(warning)));
     Ok(Promoted { promotion, is_new, canary, rule_warnings })
-}
-
-/// Checks the versions to retire. The server offers a dry run only for apps, so this also checks its usual objections.
-pub(super) async fn check(
-    control: &mut Control,
-    candidate: &Candidate,
-    Admission { queues, verdict }: &Admission,
-    options: &PromoteOptions,
-    progress: ProgressFn<'_>,
-) -> Result<(), Error> {
-    let ([promotion], [diff]) = (&queues[..], &candidate.compared[..]) else { return Ok(()) };
-    let last = &candidate.last_verdict;
-    if last.is_refusal() && options.overrides.is_none() && verdict.as_ref().is_some_and(|it| !it.outweighs(last)) {
-        return Err(Error::failed(last.refusal()));
-    }
-    let workers = promoted_replay(control, &diff.replay.spec.name).await?.operators;
-    if workers.is_empty() {
-        return Err(Error::failed("none of its workers is running, so jobs would not be processed; start one first"));
-    }
-    require_approval(control, &workers).await?;
-    let earlier = list_promotions(control, &promotion.topic).await?.promotions;
-    let producers = diff.producers(&promotion.topic);
-    let retirement = retire::Retirement { promotion, producers, known: &candidate.operators, earlier: &earlier };
-    retirement.check().map_err(Error::failed)?.into_iter().for_each(|warning| progress(Progress::Warning(warning)));
-    Ok(())
-}
-
-/// If the approvals cannot be listed, the server decides.
-async fn require_approval(control: &mut Control, workers: &[wire::OperatorStatus]) -> Result<(), Error> {
-    let Some(listed) = list_versions(control, "").await.ok().filter(|listed| listed.require_approval) else {
-        return Ok(());
-    };
-    let approved = listed.versions.iter().filter(|record| record.stage() == wire::Stage::Production);
-    let approved: Vec<_> = approved.map(wire::OperatorVersion::name).collect();
-    let workers = workers.iter().filter_map(|worker| worker.registration.as_ref());
-    let mut names = workers.map(|worker| format!("{}@{}", worker.operator_type, worker.version));
-    let Some(name) = names.find(|name| !approved.contains(name)) else { return Ok(()) };
-    let remedy = format!("run `arqon operator approve {name} --stage production`");
-    Err(Error::failed(format!("{name} is not approved for production; {remedy}")))
 }
 
 pub(super) async fn submit(
@@ -157,34 +117,23 @@ pub(super) async fn last_canary(control: &mut Control, promotion: &Promotion) ->
     Ok(list_promotions(control, &promotion.topic).await?.canaries.into_iter().find(|it| it.is_for(promotion)))
 }
 
-/// The replay `name`. A pipeline replay with one new version is returned as a replay of that version's queue.
-async fn promoted_replay(control: &mut Control, name: &str) -> Result<Replay, Error> {
-    let mut replay = Replay::describe(control, name).await?;
-    if let Some(plan) = replay.plan().filter(|plan| plan.selection.is_some())
-        && let [topic] = plan.changed_queues()[..]
-        && let Some((operator, version)) = plan.runs_on(topic)
-    {
-        let spec = &mut replay.spec;
-        spec.pipeline.clear();
-        [spec.source, spec.operator_type, spec.version] = [topic, operator, version].map(str::to_owned);
-        let is_worker = |it: &wire::OperatorRegistration| it.is_named(operator) && it.version == version;
-        let known = list_operators(control).await?;
-        if !known.is_empty() {
-            replay.operators = known;
-        }
-        replay.operators.retain(|it| it.live && it.registration.as_ref().is_some_and(is_worker));
-    }
-    Ok(replay)
+/// The queue, operator and version that a pipeline replay of history tests, if it has exactly one new version.
+fn only_new_step(replay: &Replay) -> Option<[String; 3]> {
+    let plan = replay.plan().filter(|plan| plan.selection.is_some())?;
+    let [topic] = plan.changed_queues()[..] else { return None };
+    plan.runs_on(topic).map(|(operator, version)| [topic, operator, version].map(str::to_owned))
 }
 
 /// The promotion for the operator and topic of the replay `name`, even if that replay has been deleted.
 pub(super) async fn find_promotion(control: &mut Control, name: &str) -> Result<Promotion, Error> {
-    let missing = match promoted_replay(control, name).await {
-        Ok(Replay { spec, operators, .. }) => {
-            let wire::ReplaySpec { source: topic, operator_type, version, matches_id, .. } = spec;
-            let mut live = operators.iter().filter_map(|operator| operator.registration.as_ref());
+    let missing = match Replay::describe(control, name).await {
+        Ok(replay) => {
+            let wire::ReplaySpec { source, operator_type, version, matches_id, .. } = replay.spec.clone();
+            let [topic, operator_type, version] = only_new_step(&replay).unwrap_or([source, operator_type, version]);
+            let known = [list_operators(control).await?, replay.operators].concat();
             // As in the Spine, a type takes precedence over an ID.
-            let matches_id = matches_id && !live.any(|known| known.operator_type == operator_type);
+            let is_type = safety::running(&known).any(|it| it.operator_type == operator_type && it.version == version);
+            let matches_id = matches_id && !is_type;
             return Ok(Promotion { topic, operator_type, version, matches_id, ..Default::default() });
         }
         Err(missing) if missing.code() == "TARGET_NOT_FOUND" => missing,

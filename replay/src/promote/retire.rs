@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use arqon_admin::{Control, Error, Progress, ProgressFn};
 use arqon_proto::wire::{OperatorRegistration, OperatorStatus, Promotion, RetiredOperator};
 
-use super::last_promotion;
+use super::{last_promotion, list_promotions};
 use crate::candidate::Candidate;
 use crate::safety;
 
@@ -29,6 +30,21 @@ pub(super) fn complete(
         let retirement = Retirement { promotion, producers, known: &candidate.operators, earlier };
         promotion.retired_operators = retirement.other_operators();
     }
+}
+
+/// Checks the versions that the promotion of an operator retires.
+pub(super) async fn check(
+    control: &mut Control,
+    candidate: &Candidate,
+    queues: &[Promotion],
+    progress: ProgressFn<'_>,
+) -> Result<(), Error> {
+    let ([promotion], [diff]) = (queues, &candidate.compared[..]) else { return Ok(()) };
+    let earlier = list_promotions(control, &promotion.topic).await?.promotions;
+    let producers = diff.producers(&promotion.topic);
+    let retirement = Retirement { promotion, producers, known: &candidate.operators, earlier: &earlier };
+    retirement.check().map_err(Error::failed)?.into_iter().for_each(|warning| progress(Progress::Warning(warning)));
+    Ok(())
 }
 
 /// What is known about the old versions before `promotion` is submitted.
@@ -66,20 +82,9 @@ impl Retirement<'_> {
     /// Returns a warning if an old version may keep receiving jobs after the promotion.
     ///
     /// # Errors
-    /// A version to retire is the new version; or it is unknown, and a version that produced original results would
-    /// keep receiving jobs.
-    pub(super) fn check(&self) -> Result<Option<String>, String> {
-        let Promotion { retires, version: new, topic, .. } = self.promotion;
-        if retires.contains(new) {
-            return Err(format!("version {new} cannot be both promoted and retired"));
-        }
-        if self.producers.iter().all(|(_, version)| version.is_empty()) {
-            return Ok(Some(
-                "the original results came from workers without an operator; a promotion does not stop those \
-                 workers"
-                    .to_owned(),
-            ));
-        }
+    /// A version to retire is unknown, and a version that produced original results would keep receiving jobs.
+    fn check(&self) -> Result<Option<String>, String> {
+        let Promotion { retires, topic, operator_type, .. } = self.promotion;
         let exists = |version: &String| {
             let mut known = self.known.iter().filter_map(|status| status.registration.as_ref());
             self.producers.iter().any(|(_, produced)| produced == version)
@@ -94,26 +99,19 @@ impl Retirement<'_> {
                 && is_active
                 && (liveness.is_empty() || liveness.contains(&true))
         };
-        let still_active = self.producers.iter().rfind(keeps_running).map(|(_, version)| version);
-        match (retires.iter().find(|version| !exists(version)), still_active) {
-            (Some(unknown), Some(still_active)) => Err(format!(
-                "{unknown:?} is not a known version to retire, and version {still_active:?}, which produced original \
-                 results, would keep receiving jobs from {topic}"
-            )),
-            (Some(unknown), None) => Ok(Some(format!("{unknown:?} is not a known version to retire"))),
-            (None, Some(still_active)) => {
-                Ok(Some(format!("version {still_active:?} is not retired and can still receive jobs from {topic}")))
-            }
-            // Results do not say which type such a worker had.
-            (None, None) => {
-                let unregistered =
-                    self.producers.iter().find(|(id, version)| id.is_empty() && retires.contains(version));
-                Ok(unregistered.map(|(_, version)| {
-                    let name = &self.promotion.operator_type;
-                    format!("workers that are not registered stop only if their token has execute:{name}@{version}")
-                }))
-            }
+        if let Some((_, active)) = self.producers.iter().rfind(keeps_running) {
+            let warning = format!("version {active:?} is not retired and can still receive jobs from {topic}");
+            return match retires.iter().find(|version| !exists(version)) {
+                Some(unknown) => Err(format!("{unknown:?} is not a known version to retire, and {warning}")),
+                None => Ok(Some(warning)),
+            };
         }
+        // A dead letter has no producer either.
+        let has_unregistered = self.producers.iter().all(|(id, _)| id.is_empty())
+            || self.producers.iter().any(|(id, version)| id.is_empty() && retires.contains(version));
+        Ok(has_unregistered.then(|| {
+            format!("workers that are not registered stop only if their token has execute:{operator_type}@VERSION")
+        }))
     }
 }
 
@@ -139,7 +137,6 @@ mod tests {
         assert!(check(&["v1.1"], &known, &[]).unwrap_err().contains(r#"version "1.1""#));
         assert!(check(&["v1.1"], &[], &[]).is_err(), "without the operator list, an old version may be running");
         assert!(check(&["1.0"], &known, &[]).unwrap().unwrap().contains(r#""1.1" is not retired"#));
-        assert!(check(&["1.1", "1.2"], &known, &[]).unwrap().unwrap().contains(r#""1.2" is not a known version"#));
         assert_eq!(check(&["1.1"], &known, &[]), Ok(None));
         assert_eq!(check(&["1.1"], &[], &[promotion("generic", "1.1", &["1.0"])]), Ok(None));
     }
@@ -157,7 +154,7 @@ mod tests {
             .check()
         };
         assert!(check(&[]).unwrap().unwrap().contains(r#""1" is not retired"#));
-        assert!(check(&["1"]).unwrap().unwrap().contains("execute:generic@1"));
+        assert!(check(&["1"]).unwrap().unwrap().contains("execute:generic@"));
     }
 
     #[test]

@@ -16,13 +16,15 @@ pub struct Fetched {
     pub log_start: u64,
     /// Data batches in order; the first may begin before the offset asked for.
     pub batches: Vec<Batch>,
+    /// Where a search for the results of `jobs` continues.
+    pub next: u64,
 }
 
 pub(crate) async fn fetch_raw(router: &Router, fetch: wire::Fetch, node: Option<u64>) -> Result<Fetched, Error> {
     let what = format!("fetch from {}/{}", fetch.topic, fetch.partition);
     let (fetched, payload) = fetch_bytes(router, fetch, node).await?;
     let batches = split_batches(payload, &what)?;
-    Ok(Fetched { committed: fetched.committed, log_start: fetched.log_start, batches })
+    Ok(Fetched { committed: fetched.committed, log_start: fetched.log_start, batches, next: fetched.next })
 }
 
 /// Like [`fetch_raw`], without parsing the batches.

@@ -79,7 +79,7 @@ fn totals(diffs: &[Diff]) -> Option<String> {
     let classes = Class::ALL.map(|class| (sum(&|diff| diff.summary.counts.of(class)), class.label()));
     let others = [
         (sum(&|diff| diff.summary.counts.selected() - diff.summary.counts.jobs), "not evaluated"),
-        (sum(&|diff| diff.not_live_count as u64), "without a result of the live version"),
+        (sum(&|diff| diff.found.not_live_count as u64), "without a result of the live version"),
     ];
     let parts = Vec::from_iter(classes.into_iter().chain(others).filter(|(count, _)| *count > 0));
     let jobs = counted(parts.iter().map(|(count, _)| count).sum::<u64>(), "job");

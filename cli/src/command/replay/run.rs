@@ -109,7 +109,7 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
             let other = format!("the results differ from those of {earlier}: their digest is {}", now.outputs);
             Err(Failure::failed(other).with_code(EXIT_CODE_DIFFERENCES))
         }
-        _ if compared.success_count == 0 => {
+        _ if compared.found.success_count == 0 => {
             Err(Failure::failed(format!("the results match those of {earlier}, but no job succeeded")))
         }
         _ if args.json => Ok(()),

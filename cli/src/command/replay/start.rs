@@ -166,7 +166,8 @@ async fn start_pipeline(args: StartArgs) -> Result<(), Failure> {
         return output::line([vec![heading], plan.lines(), missing].concat().join("\n  "));
     }
     let rate = if let Rate::PerSecond(rate) = args.rate { rate } else { 0 };
-    let replay = pipeline::start(&connect, &plan, &args.name, rate, &warn).await?;
+    let spec = arqon_proto::wire::ReplaySpec { name: args.name, rate, ..Default::default() };
+    let replay = pipeline::start(&connect, &plan, spec, &warn).await?;
     if !args.json {
         print_started(&replay, false)?;
     }

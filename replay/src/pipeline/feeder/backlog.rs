@@ -108,13 +108,8 @@ impl Backlog {
 
     fn end_jobs_without_results(&mut self) {
         if let Some((floor, _)) = self.settled.take_if(|(_, end)| *end <= self.results_next) {
-            self.stop_awaiting(floor);
+            self.awaited = self.awaited.split_off(&floor);
         }
-    }
-
-    /// The jobs before `end` get no result.
-    pub(super) fn stop_awaiting(&mut self, end: u64) {
-        self.awaited = self.awaited.split_off(&end);
     }
 }
 

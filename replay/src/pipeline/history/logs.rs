@@ -6,28 +6,32 @@
 //!
 //! A sample does not scan a long topic, and sends a request for each look-up instead. It sees no manual retries there.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use arqon_admin::{CLOCK_SKEW_MS, Error, stored_headers};
-use arqon_proto::wire::{self, ErrorCode, frame::Body};
+use arqon_proto::wire::{self, ErrorCode};
 use arqon_proto::{Batch, DecodeError, TopicClass, decode_stamps, retried_run};
 use arqon_sdk::{Client, Event, Start};
 use bytes::Bytes;
 
+use crate::pipeline::case::memory_size;
+
 /// The most events in a block, and the offsets in a bucket.
 const BLOCK_LENGTH: u64 = 256;
-/// A block ends once it has this many bytes. Also the size of a scan's fetches.
-const BLOCK_SIZE: usize = 1 << 20;
+/// The size of a scan's fetches, each of which has whole blocks.
+const FETCH_SIZE: usize = 1 << 20;
 const CACHE_SIZE_MAX: usize = 64 << 20;
 /// The most events of a topic that is scanned for a sample.
 const SAMPLE_SCAN_COUNT_MAX: u64 = 10_000;
 
 /// A block's partition and last offset.
 type BlockId = (u32, u64);
+type Block = Arc<[Stored]>;
 
 /// An event, with what the log says about it.
+#[derive(Clone)]
 pub(super) struct Stored {
     pub event: Event,
     /// For the copy of a job that the broker writes when it is due: the job's original offset.
@@ -47,12 +51,6 @@ impl Stored {
             self.event.cause.as_deref().filter(|it| it.replay_id.is_empty() && self.rewritten_from.is_none())?;
         Some((cause, cause.first_offset.unwrap_or(cause.offset)))
     }
-}
-
-/// About how many bytes of memory an event takes.
-pub(super) fn memory_size(event: &Event) -> usize {
-    let headers: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-    size_of::<Event>() + headers + event.key.len() + event.payload.len()
 }
 
 /// The index of one topic.
@@ -108,16 +106,11 @@ impl Log {
         let since = Start::Time(job.time_ms.saturating_sub(CLOCK_SKEW_MS));
         let mut offset = client.list_offsets(&self.description.topic, job.partition, since).await?;
         loop {
-            let fetch = wire::Fetch { jobs: vec![job.offset], ..self.request(job.partition, offset, BLOCK_SIZE) };
-            let (Body::Fetched(fetched), mut bytes) = client.request(Body::Fetch(fetch), Vec::new()).await? else {
-                return Err(Error::failed("the response to a fetch has another type"));
-            };
-            let batches = std::iter::from_fn(|| (!bytes.is_empty()).then(|| Batch::split_from(&mut bytes)));
-            let batches = batches.collect::<Result<Vec<_>, _>>().map_err(Error::failed)?;
-            let mut found = self.decode(client, job.partition, &batches, offset..u64::MAX).map_err(Error::failed)?;
-            found.retain(|it| {
-                it.cause().is_some_and(|(cause, offset)| *cause.topic == *job.topic && offset == job.offset)
-            });
+            let fetch = wire::Fetch { jobs: vec![job.offset], ..self.request(job.partition, offset, FETCH_SIZE) };
+            let fetched = client.fetch_raw(fetch).await?;
+            let mut found =
+                self.decode(client, job.partition, &fetched.batches, offset..u64::MAX).map_err(Error::failed)?;
+            found.retain(|it| it.cause().is_some_and(|(cause, at)| *cause.topic == *job.topic && at == job.offset));
             if !found.is_empty() || fetched.next >= fetched.committed || fetched.next <= offset {
                 return Ok(found);
             }
@@ -178,7 +171,7 @@ impl Log {
         let Some(Range { start, end }) = self.scanned.get(partition as usize).cloned() else { return Ok(()) };
         let mut offsets = if offset < start { offset..start } else { end..offset };
         while !offsets.is_empty() {
-            let events = self.fetch(client, partition, &mut offsets, BLOCK_SIZE).await?;
+            let events = self.fetch(client, partition, &mut offsets, FETCH_SIZE).await?;
             self.index(&events);
         }
         self.scanned[partition as usize] = start.min(offset)..end.max(offset);
@@ -196,17 +189,12 @@ impl Log {
 
     /// Divides consecutive events into blocks.
     fn index(&mut self, events: &[Stored]) {
-        let mut first = 0;
-        let mut size = 0;
-        for (index, Stored { event, .. }) in events.iter().enumerate() {
-            size += memory_size(event);
-            if size >= BLOCK_SIZE || index + 1 == events.len().min(first + BLOCK_LENGTH as usize) {
-                let block = (event.partition, event.offset);
-                self.blocks.insert(block, (events[first].event.offset, size));
-                events[first..=index].iter().for_each(|stored| self.add(stored, block));
-                first = index + 1;
-                size = 0;
-            }
+        for events in events.chunks(BLOCK_LENGTH as usize) {
+            let last = &events[events.len() - 1].event;
+            let block = (last.partition, last.offset);
+            let size = events.iter().map(|stored| memory_size(&stored.event)).sum();
+            self.blocks.insert(block, (events[0].event.offset, size));
+            events.iter().for_each(|stored| self.add(stored, block));
         }
     }
 
@@ -232,28 +220,27 @@ impl Log {
     }
 }
 
-#[derive(Default)]
-struct Block {
-    events: Vec<Arc<Stored>>,
-    /// Indexes in `events`, by the partition and offset of the cause.
-    by_cause: HashMap<(u32, u64), Vec<usize>>,
-    size: usize,
-}
-
 /// The topics that have been read.
 pub(super) struct Logs {
     pub client: Client,
     by_topic: HashMap<String, Log>,
-    /// Each block has the `use_count` of its last use.
-    cache: HashMap<(String, BlockId), (u64, Arc<Block>)>,
+    cache: HashMap<(String, BlockId), Block>,
+    /// The cached blocks with their sizes, oldest first. Cases are read in the order of their times.
+    loaded: VecDeque<((String, BlockId), usize)>,
     cache_size: usize,
-    use_count: u64,
     is_sample: bool,
 }
 
 impl Logs {
     pub(super) fn new(client: Client, is_sample: bool) -> Self {
-        Self { client, by_topic: HashMap::new(), cache: HashMap::new(), cache_size: 0, use_count: 0, is_sample }
+        Self {
+            client,
+            by_topic: HashMap::new(),
+            cache: HashMap::new(),
+            loaded: VecDeque::new(),
+            cache_size: 0,
+            is_sample,
+        }
     }
 
     pub(super) async fn log(&mut self, topic: &str) -> Result<&mut Log, Error> {
@@ -293,7 +280,7 @@ impl Logs {
     }
 
     /// The event at this position, if it is retained.
-    pub(super) async fn at(&mut self, topic: &str, partition: u32, offset: u64) -> Result<Option<Arc<Stored>>, Error> {
+    pub(super) async fn at(&mut self, topic: &str, partition: u32, offset: u64) -> Result<Option<Stored>, Error> {
         self.first_in(topic, partition, offset..offset.saturating_add(1)).await
     }
 
@@ -303,15 +290,11 @@ impl Logs {
         topic: &str,
         partition: u32,
         mut offsets: Range<u64>,
-    ) -> Result<Option<Arc<Stored>>, Error> {
+    ) -> Result<Option<Stored>, Error> {
         let client = self.client.clone();
         let log = self.log(topic).await?;
         if log.is_too_long() {
-            return Ok(Box::pin(log.fetch(&client, partition, &mut offsets, 1))
-                .await?
-                .into_iter()
-                .next()
-                .map(Arc::new));
+            return Ok(Box::pin(log.fetch(&client, partition, &mut offsets, 1)).await?.into_iter().next());
         }
         if log.scanned.get(partition as usize).is_some_and(|scanned| offsets.start < scanned.start) {
             Box::pin(log.scan_to(&client, partition, offsets.start.saturating_sub(BLOCK_LENGTH))).await?;
@@ -320,8 +303,7 @@ impl Logs {
             let next = self.by_topic[topic].blocks.range((partition, offsets.start)..=(partition, u64::MAX)).next();
             let Some((&id, _)) = next else { break };
             let block = self.block(topic, id).await?;
-            let index = block.events.partition_point(|stored| stored.event.offset < offsets.start);
-            if let Some(stored) = block.events.get(index) {
+            if let Some(stored) = block.iter().find(|stored| stored.event.offset >= offsets.start) {
                 return Ok((stored.event.offset < offsets.end).then(|| stored.clone()));
             }
             offsets.start = id.1 + 1;
@@ -342,57 +324,43 @@ impl Logs {
             log.since_ms = Some(since_ms);
         }
         let blocks = log.blocks_with_effects(&source.topic, source.partition, source.offset);
-        let mut effects = Vec::new();
-        if log.is_too_long() {
-            effects.extend(Box::pin(log.search(&client, source)).await?.into_iter().map(|stored| stored.event));
-        }
+        let mut found = if log.is_too_long() { Box::pin(log.search(&client, source)).await? } else { Vec::new() };
         for id in blocks {
-            let block = self.block(topic, id).await?;
-            let Some(indexes) = block.by_cause.get(&(source.partition, source.offset)) else { continue };
-            effects.extend(indexes.iter().map(|index| block.events[*index].event.clone()));
+            let is_effect =
+                |(cause, at): (&wire::Cause, u64)| cause.partition == source.partition && at == source.offset;
+            found.extend(self.block(topic, id).await?.iter().filter(|it| it.cause().is_some_and(is_effect)).cloned());
         }
         let source_topic = &self.by_topic[&*source.topic].description;
-        effects.retain(|event: &Event| {
-            event.cause.as_ref().is_some_and(|it| source_topic.is_named_by(&it.topic, &it.topic_id))
-        });
-        Ok(effects)
+        found.retain(|it| it.cause().is_some_and(|(cause, _)| source_topic.is_named_by(&cause.topic, &cause.topic_id)));
+        Ok(found.into_iter().map(|stored| stored.event).collect())
     }
 
-    async fn block(&mut self, topic: &str, id: BlockId) -> Result<Arc<Block>, Error> {
+    async fn block(&mut self, topic: &str, id @ (partition, last): BlockId) -> Result<Block, Error> {
         let key = (topic.to_owned(), id);
-        self.use_count += 1;
-        if let Some((last_use, block)) = self.cache.get_mut(&key) {
-            *last_use = self.use_count;
+        if let Some(block) = self.cache.get(&key) {
             return Ok(block.clone());
         }
-        let block = Arc::new(Box::pin(self.load(topic, id)).await?);
-        self.cache_size += block.size;
-        while self.cache_size > CACHE_SIZE_MAX {
-            let oldest = self.cache.iter().min_by_key(|(_, (last_use, _))| *last_use).map(|(key, _)| key.clone());
-            let Some((_, evicted)) = oldest.and_then(|key| self.cache.remove(&key)) else { break };
-            self.cache_size -= evicted.size;
-        }
-        self.cache.insert(key, (self.use_count, block.clone()));
-        Ok(block)
-    }
-
-    async fn load(&self, topic: &str, (partition, last): BlockId) -> Result<Block, Error> {
         let log = &self.by_topic[topic];
-        let (first, size) = log.blocks[&(partition, last)];
+        let (first, size) = log.blocks[&id];
         let mut offsets = first..last + 1;
-        let mut block = Block { size, ..Block::default() };
+        let mut events = Vec::new();
         while !offsets.is_empty() {
-            for mut stored in log.fetch(&self.client, partition, &mut offsets, size).await? {
-                // A slice would keep its whole batch in memory.
-                stored.event.payload = Bytes::copy_from_slice(&stored.event.payload);
-                stored.event.key = Bytes::copy_from_slice(&stored.event.key);
-                if let Some((cause, offset)) = stored.cause() {
-                    block.by_cause.entry((cause.partition, offset)).or_default().push(block.events.len());
-                }
-                block.events.push(Arc::new(stored));
-            }
+            events.extend(Box::pin(log.fetch(&self.client, partition, &mut offsets, size.min(FETCH_SIZE))).await?);
         }
-        Ok(block)
+        for Stored { event, .. } in &mut events {
+            // A slice would keep its whole batch in memory.
+            event.payload = Bytes::copy_from_slice(&event.payload);
+            event.key = Bytes::copy_from_slice(&event.key);
+        }
+        self.cache_size += size;
+        while self.cache_size > CACHE_SIZE_MAX
+            && let Some((oldest, size)) = self.loaded.pop_front()
+        {
+            self.cache.remove(&oldest);
+            self.cache_size -= size;
+        }
+        self.loaded.push_back((key.clone(), size));
+        Ok(self.cache.entry(key).or_insert(events.into()).clone())
     }
 }
 

@@ -155,7 +155,7 @@ impl<'a> Picker<'a> {
 
     async fn first_run(&mut self, topic: &str, job: Job) -> Result<Option<Event>, Error> {
         let stored = self.tracer.logs.at(topic, job.partition, job.offset).await?;
-        Ok(stored.filter(|stored| stored.is_first_run()).map(|stored| stored.event.clone()))
+        Ok(stored.filter(|stored| stored.is_first_run()).map(|stored| stored.event))
     }
 
     /// Returns whether the job's case is in the sample.

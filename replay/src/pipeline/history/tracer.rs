@@ -10,8 +10,8 @@ use arqon_proto::{AFTER_HEADER, DELAY_HEADER, DUE_HEADER, JOB_ID_HEADER, JoinedJ
 use arqon_sdk::{Client, Event, Outcome};
 use uuid::Uuid;
 
-use super::logs::{Logs, memory_size};
-use crate::pipeline::case::{STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
+use super::logs::Logs;
+use crate::pipeline::case::{STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result, memory_size};
 use crate::pipeline::{Edge, Edges, Shape, Step, Trace, Via};
 
 /// How far a job's ancestors are searched for one in its own queue.
@@ -149,7 +149,7 @@ impl Tracer {
     }
 
     async fn job_at(&mut self, queue: &str, partition: u32, offset: u64) -> Result<Event, Gap> {
-        Ok(self.logs.at(queue, partition, offset).await?.ok_or_else(|| not_retained(queue))?.event.clone())
+        Ok(self.logs.at(queue, partition, offset).await?.ok_or_else(|| not_retained(queue))?.event)
     }
 
     /// The latest run of a job that was not cancelled, and its result. A duplicate that `is_step` stands for the job
@@ -381,7 +381,7 @@ impl Tracer {
         if Uuid::parse_str(link.id).ok() != Some(Uuid::from_bytes(stored.event.id)) {
             return Ok(None);
         }
-        let parent = Event { offset: stored.rewritten_from.unwrap_or(link.offset), ..stored.event.clone() };
+        let parent = Event { offset: stored.rewritten_from.unwrap_or(link.offset), ..stored.event };
         if step.headers.get(STEP_OF_HEADER).is_some_and(|id| id == link.id) {
             return Ok(Some(parent));
         }

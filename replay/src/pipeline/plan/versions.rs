@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use arqon_admin::Error;
+use arqon_admin::{Control, Error};
 use arqon_proto::wire::OperatorRegistration;
 
-use super::workers::Workers;
+use super::workers::replay_queues;
 use super::{Action, NotRun, Operator, PlanOptions, Queue, Shape};
-use crate::{resolve_operator, safety, task_of};
+use crate::{list_operators, resolve_operator, safety, task_of};
 
 /// The candidates, by queue.
 #[derive(Default)]
@@ -24,17 +24,20 @@ pub(super) struct Versions {
 
 impl Versions {
     pub(super) async fn find(
-        workers: &mut Workers,
+        control: &mut Control,
         shape: &Shape,
         options: &PlanOptions,
         is_set: bool,
     ) -> Result<Self, Error> {
-        let mut versions = Self { live: safety::running(&workers.known).cloned().collect(), ..Self::default() };
+        let known = list_operators(control).await?;
+        let mut versions = Self { live: safety::running(&known).cloned().collect(), ..Self::default() };
         if let Some((app, version)) = &options.app {
             versions.add_app(app, version)?;
         }
         for text in &options.operators {
-            versions.add_named(workers, shape, text).await?;
+            let (queue, reference) = text.split_once('=').unwrap_or(("", text));
+            let (name, version) = resolve_operator(reference, &known)?;
+            versions.add_named(control, shape, queue, Operator { name, version }).await?;
         }
         if !is_set {
             versions.require_recorded_step(shape)?;
@@ -44,7 +47,7 @@ impl Versions {
             versions.live.iter().map(|it| Operator::new(&it.operator_type, &it.version)).collect();
         let mut local = BTreeMap::<String, Vec<Operator>>::new();
         for operator in running {
-            for topic in workers.replay_queues(&operator).await?.unwrap_or_default() {
+            for topic in replay_queues(control, &operator).await?.unwrap_or_default() {
                 local.entry(topic).or_default().push(operator.clone());
             }
         }
@@ -69,28 +72,31 @@ impl Versions {
         Ok(())
     }
 
-    async fn add_named(&mut self, workers: &mut Workers, shape: &Shape, text: &str) -> Result<(), Error> {
-        let (queue, reference) = text.split_once('=').unwrap_or(("", text));
-        let (name, version) = resolve_operator(reference, &workers.known)?;
-        let operator = Operator { name, version };
+    async fn add_named(
+        &mut self,
+        control: &mut Control,
+        shape: &Shape,
+        queue: &str,
+        new: Operator,
+    ) -> Result<(), Error> {
         let mut topics = match queue {
-            "" => workers.replay_queues(&operator).await?.unwrap_or_default(),
+            "" => replay_queues(control, &new).await?.unwrap_or_default(),
             queue if shape.queues.contains_key(queue) => vec![queue.to_owned()],
             task => vec![format!("{}.jobs", task_of(task))],
         };
         if topics.is_empty() {
-            let own = shape.queues.iter().filter(|(topic, queue)| self.is_step(&operator.name, topic, queue));
+            let own = shape.queues.iter().filter(|(topic, queue)| self.is_step(&new.name, topic, queue));
             topics = own.map(|(topic, _)| topic.clone()).collect();
         }
         if topics.is_empty() {
             return Err(Error::invalid_argument(format!(
-                "--operator {text:?} is at no step of the pipeline ({}); name its queue, as in QUEUE={operator}",
+                "--operator {new} is at no step of the pipeline ({}); name its queue, as in QUEUE={new}",
                 listed(shape)
             )));
         }
         for topic in topics {
-            if let Some(other) = self.named.insert(topic.clone(), operator.clone()).filter(|other| *other != operator) {
-                let message = format!("--operator names both {other} and {operator} for {topic}; choose one");
+            if let Some(other) = self.named.insert(topic.clone(), new.clone()).filter(|other| *other != new) {
+                let message = format!("--operator names both {other} and {new} for {topic}; choose one");
                 return Err(Error::invalid_argument(message));
             }
         }

@@ -185,7 +185,7 @@ impl Steps {
         let selection = Selection { source, filter, sample, seed, limit_jobs, group, ..Default::default() };
         let steps = PlanOptions { app, operators, recorded, baseline: baseline.is_some() };
         let plan = PipelineOptions { selection, circuit, from, to, steps }.plan(cluster).await?;
-        pipeline::start(cluster, &plan, &name, rate, progress).await
+        pipeline::start(cluster, &plan, wire::ReplaySpec { name, rate, ..Default::default() }, progress).await
     }
 }
 

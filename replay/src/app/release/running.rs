@@ -1,6 +1,6 @@
 //! Runs the replays of a release. It continues those of an earlier run, and deletes those that no release needs.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use arqon_admin::{Control, Error, Progress, counted};
 use arqon_proto::wire::{self, AppPhase, ReplayChange, ReplayDriver, ReplayPhase};
@@ -8,24 +8,20 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::{RETRY_DELAY, Sampler};
+use super::{NOTICE_INTERVAL, POLL_INTERVAL, Release};
 use crate::app::status::{has_workers, record};
 use crate::pipeline::{Plan, submit, unplanned_queues};
 use crate::{Replay, until_done};
 
 /// Each may run two versions of a shared step, and a queue has at most `RUNNING_REPLAY_COUNT_MAX` replays.
 const CONCURRENT_COUNT: usize = 3;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The replays of the app's releases, oldest first.
 type Known = Vec<(Replay, Plan)>;
 
-impl Sampler<'_> {
+impl Release<'_> {
     /// Runs the plans to their end.
-    ///
-    /// # Errors
-    /// A replay cannot be started, or is cancelled.
-    pub async fn run(&self, plans: Vec<Plan>) -> Result<Vec<(Replay, Plan)>, Error> {
+    pub(super) async fn run(&self, plans: Vec<Plan>) -> Result<Vec<Replay>, Error> {
         let mut control = self.connect.control().await?;
         let mut known = Known::new();
         let digest = self.workers_digest();
@@ -37,13 +33,14 @@ impl Sampler<'_> {
         }
         let known = Mutex::new(known);
         let runs = Vec::from_iter(plans.into_iter().map(|plan| Box::pin(self.run_plan(control.clone(), plan, &known))));
-        let mut done: Known = stream::iter(runs).buffer_unordered(CONCURRENT_COUNT).try_collect().await?;
-        done.sort_by(|one, other| one.0.spec.source.cmp(&other.0.spec.source));
+        let mut done: Vec<Replay> = stream::iter(runs).buffer_unordered(CONCURRENT_COUNT).try_collect().await?;
+        done.sort_by(|one, other| one.spec.source.cmp(&other.spec.source));
         Ok(done)
     }
 
     async fn list(&self, control: &mut Control) -> Result<Known, Error> {
-        let is_own = |plan: &Plan| !plan.workers.is_empty() && plan.app.split('@').next() == Some(&self.app.name);
+        let is_own =
+            |plan: &Plan| !plan.workers.is_empty() && plan.app.split('@').next() == Some(&self.candidate.app.name);
         let replays = Replay::list(control, self.progress).await?.into_iter();
         let mut known =
             Vec::from_iter(replays.filter_map(|replay| replay.plan().filter(is_own).map(|it| (replay, it))));
@@ -59,11 +56,11 @@ impl Sampler<'_> {
         if is_interrupted && !plans.iter().any(|wanted| self.covers(plan, wanted)) {
             return true;
         }
-        let version = self.app.versions.iter().find(|it| record(it).version == replay.spec.version);
+        let version = self.candidate.app.versions.iter().find(|it| record(it).version == replay.spec.version);
         version.is_none_or(|version| match record(version).phase() {
             AppPhase::Live | AppPhase::Canary => false,
-            _ if replay.spec.version == self.version => {
-                self.settings.starts_over || plan.workers != digest || plan.live.as_deref() != Some(self.live())
+            _ if replay.spec.version == self.candidate.version => {
+                self.settings.retry || plan.workers != digest || plan.live.as_deref() != Some(self.live())
             }
             _ => !has_workers(version),
         })
@@ -76,26 +73,21 @@ impl Sampler<'_> {
         (&known.app, &known.shape.source, known.has_baseline)
             == (&wanted.app, &wanted.shape.source, wanted.has_baseline)
             && size(known) == size(wanted)
-            && known.shape.job_count >= self.settings.min_jobs.min(wanted.shape.job_count)
+            && known.shape.job_count >= self.settings.promotion.check.min_jobs.unwrap_or(1).min(wanted.shape.job_count)
             && wanted.steps.iter().all(|(topic, action)| known.steps.get(topic) == Some(action))
             && wanted.removed.iter().all(|topic| known.removed.contains(topic))
             && wanted.shape.queues.iter().all(|(topic, queue)| !queue.can_rerun || can_rerun(topic))
     }
 
-    async fn run_plan(
-        &self,
-        mut control: Control,
-        mut plan: Plan,
-        known: &Mutex<Known>,
-    ) -> Result<(Replay, Plan), Error> {
+    async fn run_plan(&self, mut control: Control, mut plan: Plan, known: &Mutex<Known>) -> Result<Replay, Error> {
         loop {
             let replay;
             // The lock keeps two starts from getting the same name.
             (replay, plan) = self.find_or_start(&mut control, plan, &mut *known.lock().await).await?;
             let replay = self.wait(&mut control, replay, &plan).await?;
-            let unplanned = unplanned_queues(&self.client, &replay).await?;
+            let unplanned = unplanned_queues(&self.candidate.client, &replay).await?;
             if unplanned.is_empty() {
-                return Ok((replay, plan));
+                return Ok(replay);
             }
             for topic in unplanned {
                 self.notify(format!("{} has also reached {topic}, and starts over with it", replay.spec.name));
@@ -120,7 +112,7 @@ impl Sampler<'_> {
             }
             match submit(control, &plan, wire::ReplaySpec::default()).await {
                 // Another run of the release has taken the name.
-                Err(error) if error.code() == "ALREADY_EXISTS" => sleep(RETRY_DELAY).await,
+                Err(error) if error.code() == "ALREADY_EXISTS" => sleep(POLL_INTERVAL).await,
                 started => return Ok((started?, plan)),
             }
             *known = self.list(control).await?;
@@ -134,7 +126,7 @@ impl Sampler<'_> {
         self.notify(format!("{name} {state} {jobs} of {}", plan.shape.source));
         let report = async {
             loop {
-                sleep(PROGRESS_INTERVAL).await;
+                sleep(NOTICE_INTERVAL).await;
                 if let Ok(now) = Replay::describe(control, name).await {
                     self.notify(format!("{name}: {} of {jobs} done", now.completion().0));
                 }
