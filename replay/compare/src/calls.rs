@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Outcome, input};
+use crate::{Outcome, input, store};
 
 /// The paths below a call's prefix for a call that only the old or only the new version makes.
 pub(crate) const MISSING_PATH: &str = "(missing)";
@@ -44,13 +44,13 @@ pub struct Call {
     /// That step has tested whether it has effects, so a replay of the same code may skip the call.
     pub is_guarded: bool,
     /// `None` if they are unknown. `due_ms` and `expires_ms` are also equal if they are as far from `time_ms`.
+    #[serde(serialize_with = "store::write_json", deserialize_with = "store::read_json")]
     pub options: Option<BTreeMap<String, Value>>,
     /// When it was made, in Unix milliseconds.
     pub time_ms: u64,
     /// Of the payload.
     pub digest: String,
     /// With a `failure`, which says why they are unknown, the digest is compared instead.
-    #[serde(skip)]
     pub arguments: Outcome,
 }
 

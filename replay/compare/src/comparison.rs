@@ -305,7 +305,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
         if slot(outcomes).is_some() {
             return Err(Error::Duplicate(job));
         }
-        *slot(outcomes) = Some(self.store.append_outcome(outcome)?);
+        *slot(outcomes) = Some(self.store.put(outcome)?);
         Ok(*slot(outcomes))
     }
 
@@ -397,7 +397,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
 
     fn count(&mut self, class: Class, failure: Option<String>) -> io::Result<Option<Span>> {
         let failure = failure.as_deref().map(error_excerpt);
-        let record = Record::of_class(class, failure.as_deref()).write(&mut self.store)?;
+        let record = self.store.put(&Record::of_class(class, failure.as_deref()))?;
         self.counts.add(class);
         Ok(Some(record))
     }
@@ -417,7 +417,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
             self.counts.add(Class::Equal);
             self.counts.unchecked += u64::from(!compared.is_confirmed);
         } else {
-            record = Some(Record::of_results(&old.schema, &compared).write(&mut self.store)?);
+            record = Some(self.store.put(&Record::of_results(&old.schema, &compared))?);
             self.counts.jobs += 1;
             self.differences.merge(compared.differences);
         }
@@ -440,7 +440,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
         if compared.differences.is_empty() || old.calls.obstacle(&new.calls).is_some() {
             return Ok(None);
         }
-        let record = Record::of_results(&old.schema, &compared).write(&mut self.store)?;
+        let record = self.store.put(&Record::of_results(&old.schema, &compared))?;
         self.counts.jobs += 1;
         self.differences.merge(compared.differences);
         Ok(Some(record))

@@ -121,7 +121,7 @@ impl Coverage {
             let warning = |entry: Option<&Entry>, problem, jobs, reason| RuleWarning {
                 schema: rule.schema.clone(),
                 key: entry.map_or("schema", |entry| entry.setting.key()).to_owned(),
-                path: entry.map(Entry::path),
+                path: entry.map(|entry| entry.path.clone()),
                 problem,
                 jobs,
                 reason,

@@ -78,12 +78,6 @@ pub(crate) fn findings(
     group.map(|group| ("Worst group", group.message.clone())).chain(errors).chain(unchecked).collect()
 }
 
-/// The [`findings`] and the run time, as plain text.
-pub(crate) fn notes(summary: &Summary) -> impl Iterator<Item = String> {
-    let findings = findings(summary).into_iter().map(|(title, text)| format!("{title}: {text}."));
-    findings.chain([crate::run_time::describe(summary.run_time.as_ref())])
-}
-
 /// The jobs that have no class, because they could not be compared.
 pub(crate) fn not_compared(counts: &Counts) -> impl Iterator<Item = (&'static str, u64)> {
     [("skipped", counts.skipped), ("unreadable", counts.unreadable), ("unjudged", counts.unjudged)]

@@ -74,6 +74,6 @@ fn write(value: &Value<'_>, length: usize, out: &mut String) {
             }
             out.push('}');
         }
-        scalar => scalar.write(out),
+        scalar => out.push_str(&scalar.text()),
     }
 }

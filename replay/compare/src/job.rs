@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::Calls;
+use crate::{Calls, store};
 
 /// A job's position in the jobs topic, displayed as `partition/offset`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,9 +21,10 @@ impl fmt::Display for Job {
 }
 
 /// The result or failure of a job.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     pub schema: String,
+    #[serde(serialize_with = "store::write_bytes", deserialize_with = "store::read_bytes")]
     pub payload: Bytes,
     /// The digests of the result's artifacts.
     pub artifacts: String,
@@ -45,7 +46,7 @@ pub struct Outcome {
 }
 
 /// Describes a payload that is a raw array of numbers in C order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     /// A NumPy type string, such as `<f4`.
     pub dtype: String,

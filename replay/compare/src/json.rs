@@ -1,6 +1,10 @@
-//! A JSON parser that keeps the digits of numbers, so that nothing is rounded before it is compared.
+//! JSON values that keep the digits of numbers, so that nothing is rounded before it is compared. `serde_json` checks
+//! the syntax, but its values would round.
 
 use std::borrow::Cow;
+
+use serde::{Serialize, Serializer, de::IgnoredAny, ser};
+use serde_json::value::RawValue;
 
 use crate::{limits::JSON_DEPTH_MAX, number::Number};
 
@@ -15,10 +19,12 @@ pub(crate) enum Value<'a> {
     Object(Vec<(Cow<'a, str>, Value<'a>)>),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("is not JSON at byte {0}")]
-    Syntax(usize),
+    #[error("is not JSON: {0}")]
+    Encoding(#[from] std::str::Utf8Error),
+    #[error("is not JSON: {0}")]
+    Syntax(#[from] serde_json::Error),
     #[error("nests deeper than {JSON_DEPTH_MAX} levels")]
     Depth,
 }
@@ -26,13 +32,13 @@ pub(crate) enum Error {
 /// # Errors
 /// The payload is not JSON, or is nested too deeply.
 pub(crate) fn read(payload: &[u8]) -> Result<Value<'_>, Error> {
-    let text = std::str::from_utf8(payload).map_err(|error| Error::Syntax(error.valid_up_to()))?;
-    let mut reader = Reader { text, at: 0 };
-    let value = reader.value(0)?;
-    match reader.next_byte() {
-        None => Ok(value),
-        Some(_) => Err(Error::Syntax(reader.at)),
-    }
+    Reader::new(payload)?.value(0)
+}
+
+/// A name that one object of this JSON has twice. Parsers keep only its last value.
+pub fn repeated_name(json: &str) -> Option<String> {
+    let mut reader = Reader::new(json.as_bytes()).ok()?;
+    reader.value(0).ok().and(reader.repeated_name)
 }
 
 /// The payload as compact JSON with sorted names. Numbers keep their digits. `None` if it is not JSON.
@@ -55,9 +61,7 @@ impl<'a> Value<'a> {
 
     /// As compact JSON.
     pub(crate) fn text(&self) -> String {
-        let mut text = String::new();
-        self.write(&mut text);
-        text
+        serde_json::to_string(self).expect("names are strings, and numbers were read from JSON")
     }
 
     pub(crate) fn is_container(&self) -> bool {
@@ -75,30 +79,17 @@ impl<'a> Value<'a> {
             Value::Object(_) => "an object",
         }
     }
+}
 
-    /// Writes compact JSON. Numbers keep their original text.
-    pub(crate) fn write(&self, out: &mut String) {
+impl Serialize for Value<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
-            Value::Null => out.push_str("null"),
-            Value::Bool(value) => out.push_str(if *value { "true" } else { "false" }),
-            Value::Number(number) => out.push_str(number.as_str()),
-            Value::String(text) => write_text(text, out),
-            Value::Array(elements) => {
-                for (index, element) in elements.iter().enumerate() {
-                    out.push(if index == 0 { '[' } else { ',' });
-                    element.write(out);
-                }
-                out.push_str(if elements.is_empty() { "[]" } else { "]" });
-            }
-            Value::Object(fields) => {
-                for (index, (name, value)) in fields.iter().enumerate() {
-                    out.push(if index == 0 { '{' } else { ',' });
-                    write_text(name, out);
-                    out.push(':');
-                    value.write(out);
-                }
-                out.push_str(if fields.is_empty() { "{}" } else { "}" });
-            }
+            Value::Null => to.serialize_unit(),
+            Value::Bool(value) => to.serialize_bool(*value),
+            Value::Number(it) => serde_json::from_str::<&RawValue>(it.0).map_err(ser::Error::custom)?.serialize(to),
+            Value::String(text) => to.serialize_str(text),
+            Value::Array(elements) => to.collect_seq(elements),
+            Value::Object(fields) => to.collect_map(fields.iter().map(|(name, value)| (name, value))),
         }
     }
 }
@@ -107,136 +98,93 @@ pub(crate) fn write_text(text: &str, out: &mut String) {
     out.push_str(&serde_json::to_string(text).expect("strings always serialize"));
 }
 
+/// Splits valid JSON into its values.
 struct Reader<'a> {
-    text: &'a str,
-    at: usize,
+    rest: &'a str,
+    repeated_name: Option<String>,
 }
 
 impl<'a> Reader<'a> {
-    fn error<T>(&self) -> Result<T, Error> {
-        Err(Error::Syntax(self.at))
+    fn new(payload: &'a [u8]) -> Result<Self, Error> {
+        let rest = str::from_utf8(payload)?;
+        serde_json::from_str::<IgnoredAny>(rest)?;
+        Ok(Self { rest, repeated_name: None })
     }
 
-    fn peek(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.at).copied()
+    fn take(&mut self, size: usize) -> &'a str {
+        let taken;
+        (taken, self.rest) = self.rest.split_at(size);
+        taken
     }
 
-    /// Skips whitespace and returns the next byte without consuming it.
-    fn next_byte(&mut self) -> Option<u8> {
-        while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.peek() {
-            self.at += 1;
-        }
-        self.peek()
+    fn take_while(&mut self, is_taken: impl Fn(&u8) -> bool) -> &'a str {
+        self.take(self.rest.bytes().take_while(is_taken).count())
     }
 
-    fn take(&mut self, byte: u8) -> bool {
-        let is_there = self.peek() == Some(byte);
-        self.at += usize::from(is_there);
-        is_there
+    /// Skips white space and separators, and returns the first byte of the next value or closing bracket.
+    fn peek(&mut self) -> u8 {
+        self.take_while(|byte| matches!(byte, 0..=b' ' | b',' | b':'));
+        self.rest.as_bytes()[0]
     }
 
     fn value(&mut self, depth: usize) -> Result<Value<'a>, Error> {
-        let Some(byte) = self.next_byte() else { return self.error() };
-        match byte {
-            b'{' | b'[' if depth == JSON_DEPTH_MAX => Err(Error::Depth),
-            b'{' => self.items(b'}', |reader| reader.field(depth + 1)).map(sorted).map(Value::Object),
-            b'[' => self.items(b']', |reader| reader.value(depth + 1)).map(Value::Array),
-            b'"' => self.string().map(Value::String),
-            b'-' | b'0'..=b'9' => self.number(),
-            b't' => self.word("true", Value::Bool(true)),
-            b'f' => self.word("false", Value::Bool(false)),
-            b'n' => self.word("null", Value::Null),
-            _ => self.error(),
-        }
-    }
-
-    fn word(&mut self, word: &str, value: Value<'a>) -> Result<Value<'a>, Error> {
-        if !self.text.as_bytes()[self.at..].starts_with(word.as_bytes()) {
-            return self.error();
-        }
-        self.at += word.len();
-        Ok(value)
-    }
-
-    /// The elements of an array or the fields of an object, from the opening bracket to `end`.
-    fn items<T>(&mut self, end: u8, item: impl Fn(&mut Self) -> Result<T, Error>) -> Result<Vec<T>, Error> {
-        self.at += 1;
-        let mut items = Vec::new();
-        while self.next_byte() != Some(end) {
-            if !items.is_empty() && !self.take(b',') {
-                return self.error();
+        Ok(match self.peek() {
+            b'{' | b'[' if depth == JSON_DEPTH_MAX => return Err(Error::Depth),
+            b'{' => {
+                let fields = self.items(|reader| Ok((reader.string()?, reader.value(depth + 1)?)))?;
+                Value::Object(self.sorted(fields))
             }
+            b'[' => Value::Array(self.items(|reader| reader.value(depth + 1))?),
+            b'"' => Value::String(self.string()?),
+            _ => match self.take_while(|byte| !matches!(byte, 0..=b' ' | b',' | b']' | b'}')) {
+                "null" => Value::Null,
+                word @ ("true" | "false") => Value::Bool(word == "true"),
+                number => Value::Number(Number(number)),
+            },
+        })
+    }
+
+    /// The elements of an array or the fields of an object, with both brackets.
+    fn items<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, Error>) -> Result<Vec<T>, Error> {
+        let mut items = Vec::new();
+        self.take(1);
+        while !matches!(self.peek(), b']' | b'}') {
             items.push(item(self)?);
         }
-        self.at += 1;
+        self.take(1);
         Ok(items)
     }
 
-    fn field(&mut self, depth: usize) -> Result<(Cow<'a, str>, Value<'a>), Error> {
-        if self.next_byte() != Some(b'"') {
-            return self.error();
-        }
-        let name = self.string()?;
-        self.next_byte();
-        if self.take(b':') { Ok((name, self.value(depth)?)) } else { self.error() }
-    }
-
-    fn digits(&mut self) -> Result<(), Error> {
-        let start = self.at;
-        while self.peek().is_some_and(|byte| byte.is_ascii_digit()) {
-            self.at += 1;
-        }
-        if self.at == start { self.error() } else { Ok(()) }
-    }
-
-    fn number(&mut self) -> Result<Value<'a>, Error> {
-        let start = self.at;
-        self.take(b'-');
-        if !self.take(b'0') {
-            self.digits()?;
-        }
-        if self.take(b'.') {
-            self.digits()?;
-        }
-        if self.take(b'e') || self.take(b'E') {
-            let _ = self.take(b'-') || self.take(b'+');
-            self.digits()?;
-        }
-        Ok(Value::Number(Number(&self.text[start..self.at])))
-    }
-
     fn string(&mut self) -> Result<Cow<'a, str>, Error> {
-        let rest = &self.text[self.at..];
-        let inner = &rest[1..];
-        let special = inner.bytes().position(|byte| byte == b'"' || byte == b'\\' || byte < b' ');
-        if let Some(length) = special.filter(|length| inner.as_bytes()[*length] == b'"') {
-            self.at += length + 2;
-            return Ok(Cow::Borrowed(&inner[..length]));
+        let end = 1 + self.rest.bytes().skip(1).take_while(|byte| !matches!(byte, b'"' | b'\\')).count();
+        if self.rest.as_bytes()[end] == b'"' {
+            return Ok(Cow::Borrowed(&self.take(end + 1)[1..end]));
         }
-        // It has an escape or an error. As a stream, `serde_json` stops at the closing quote.
-        let mut reader = serde_json::Deserializer::from_str(rest).into_iter::<String>();
-        let Some(Ok(text)) = reader.next() else { return self.error() };
-        self.at += reader.byte_offset();
+        // It has an escape. As a stream, `serde_json` stops at the closing quote.
+        let mut stream = serde_json::Deserializer::from_str(self.rest).into_iter::<String>();
+        let text = stream.next().transpose()?.unwrap_or_default();
+        self.take(stream.byte_offset());
         Ok(Cow::Owned(text))
+    }
+
+    fn sorted(&mut self, mut fields: Vec<(Cow<'a, str>, Value<'a>)>) -> Vec<(Cow<'a, str>, Value<'a>)> {
+        fields.sort_by(|one, other| compare_names(&one.0, &other.0));
+        // The sort is stable. `dedup_by` keeps the earlier entry, so swap to keep the last duplicate.
+        fields.dedup_by(|later, earlier| {
+            let is_same = compare_names(&later.0, &earlier.0).is_eq();
+            if is_same {
+                self.repeated_name = Some(later.0.to_string());
+                std::mem::swap(later, earlier);
+            }
+            is_same
+        });
+        fields
     }
 }
 
 /// As `str::cmp`, whose call to `memcmp` costs more than comparing a short name.
 pub(crate) fn compare_names(one: &str, other: &str) -> std::cmp::Ordering {
     one.bytes().cmp(other.bytes())
-}
-
-fn sorted<'a>(mut fields: Vec<(Cow<'a, str>, Value<'a>)>) -> Vec<(Cow<'a, str>, Value<'a>)> {
-    fields.sort_by(|one, other| compare_names(&one.0, &other.0));
-    // The sort is stable. `dedup_by` keeps the earlier entry, so swap to keep the last duplicate.
-    fields.dedup_by(|later, earlier| {
-        let is_same = compare_names(&later.0, &earlier.0).is_eq();
-        if is_same {
-            std::mem::swap(later, earlier);
-        }
-        is_same
-    });
-    fields
 }
 
 #[cfg(test)]
@@ -254,6 +202,7 @@ mod tests {
         let text =
             r#" {"b": [1.0, 123456789012345678901234567890, -0e+1], "a": 1, "a": "\u00e9\ud83d\ude00\n", "a": {}} "#;
         assert_eq!(written(text).unwrap(), r#"{"a":{},"b":[1.0,123456789012345678901234567890,-0e+1]}"#);
+        assert_eq!([text, r#"{"a": {"a": 1}}"#].map(repeated_name), [Some("a".to_owned()), None]);
         assert_eq!(written(r#""\u00e9\ud83d\ude00\n\/""#).unwrap(), r#""é😀\n/""#);
     }
 
@@ -261,8 +210,8 @@ mod tests {
     fn nesting_is_limited() {
         let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
         assert!(written(&nested(JSON_DEPTH_MAX)).is_ok());
-        assert_eq!(written(&nested(JSON_DEPTH_MAX + 1)), Err(Error::Depth));
-        assert_eq!(written(&"[".repeat(1 << 20)), Err(Error::Depth));
+        assert!(matches!(written(&nested(JSON_DEPTH_MAX + 1)), Err(Error::Depth)));
+        assert!(matches!(written(&nested(1 << 20)), Err(Error::Depth)));
     }
 
     /// Concatenates JSON fragments, so that many inputs are almost valid.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::{
     display::{counted, printable},
-    excerpt::shortened,
+    excerpt::{parts, shortened},
 };
 
 /// A GitHub comment is limited to 65,536 characters, so Markdown has limits that HTML does not need.
@@ -48,6 +48,29 @@ impl Markup {
             Self::Markdown => label.to_owned(),
             Self::Html => format!("<span class=\"name\"><span class=\"key {style}\"></span>{label}</span>"),
         }
+    }
+
+    /// Secondary markup, which in HTML has a line of its own.
+    pub(crate) fn remark(self, content: &str) -> String {
+        if self == Self::Markdown { format!(", {content}") } else { format!("<div class=\"soft\">{content}</div>") }
+    }
+
+    /// An old and a new value, of which either may be absent. HTML marks the part that differs.
+    pub(crate) fn old_and_new(self, values: [Option<String>; 2]) -> String {
+        let [old, new] = values.each_ref().map(|text| printable(text.as_deref().unwrap_or_default()));
+        let has_both = values.iter().all(Option::is_some);
+        let sides = ["old", "new"].into_iter().zip(&values).zip(parts(&old, &new));
+        let sides = sides.filter(|((_, value), _)| value.is_some()).map(|((side, _), parts)| match self {
+            Self::Markdown => format!("{side} {}", self.code(&parts.concat())),
+            Self::Html => {
+                let [start, part, end] = parts.map(escaped);
+                let part = if has_both { format!("<mark>{part}</mark>") } else { part };
+                format!(
+                    "<div class=\"side {side}\"><span class=\"soft\">{side}</span><code>{start}{part}{end}</code></div>"
+                )
+            }
+        });
+        Vec::from_iter(sides).join(" ")
     }
 
     pub(crate) fn heading(self, title: &str) -> String {
@@ -107,7 +130,7 @@ pub(crate) fn escaped(text: &str) -> String {
 }
 
 /// Formats text as Markdown code that is also safe in a table cell.
-pub(crate) fn inline_code(text: &str, length_max: usize) -> String {
+fn inline_code(text: &str, length_max: usize) -> String {
     let text = shortened(&printable(text), length_max);
     if text.is_empty() {
         return text;

@@ -25,7 +25,7 @@ use deviation::Observed;
 pub(crate) use deviation::{Key, Observations, Observer, Values};
 use series::{Position, Row, Series};
 use shape::{Census, Maps};
-pub(crate) use statistics::binomial_tail;
+pub use statistics::binomial_tail;
 use subgroups::{FailedGroups, Subgroups};
 
 use crate::{
@@ -143,11 +143,12 @@ impl Baseline {
         let mut outcomes = Vec::new();
         let mut size = 0;
         for span in self.sample.values() {
-            size += span.size();
+            let Outcome { schema, payload, .. } = store.outcome(*span)?;
+            size += payload.len();
             if size > MAP_SAMPLE_SIZE_MAX {
                 break;
             }
-            outcomes.push(store.without_contents(*span)?.0);
+            outcomes.push(Outcome { schema, payload, ..Outcome::default() });
         }
         self.maps = Some(Maps::find(&outcomes));
         Ok(())
@@ -207,7 +208,7 @@ impl Baseline {
     /// Moves full buffers to the file.
     pub(crate) fn spool<F: Read + Write + Seek>(&mut self, store: &mut Store<F>) -> io::Result<()> {
         for column in self.columns.values_mut().filter(|column| column.buffer.len() >= CHUNK_SIZE_MAX) {
-            column.chunks.push(store.append(&[&column.buffer])?);
+            column.chunks.push(store.append(&column.buffer)?);
             column.buffer.clear();
         }
         Ok(())

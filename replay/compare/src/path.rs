@@ -13,8 +13,6 @@
 //! "x.y"."[z]"       names with special characters, quoted as in JSON
 //! ```
 
-use std::fmt;
-
 use crate::{
     calls::{OPTIONS_PATH, is_call_path},
     json::write_text,
@@ -273,25 +271,6 @@ fn part<'a>(rest: &'a str, before: &str) -> Result<(Part, &'a str), PatternError
     }
 }
 
-impl fmt::Display for Pattern {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_root() {
-            return formatter.write_str("$");
-        }
-        for (index, part) in self.0.iter().enumerate() {
-            let dot = if index == 0 { "" } else { "." };
-            match part {
-                Part::Element => formatter.write_str("[*]")?,
-                Part::Index(index) => write!(formatter, "[{index}]")?,
-                Part::AnyField => write!(formatter, "{dot}*")?,
-                Part::Any => write!(formatter, "{dot}**")?,
-                Part::Field(name) => write!(formatter, "{dot}{}", text(&[Step::Field(name)]))?,
-            }
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
@@ -360,7 +339,6 @@ mod tests {
             let text = text(&steps);
             let pattern = Pattern::parse(&text).unwrap();
             prop_assert!(pattern.matches(&steps), "{text}");
-            prop_assert_eq!(pattern.to_string(), text);
         }
     }
 }

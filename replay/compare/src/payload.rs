@@ -590,7 +590,7 @@ fn write_canonical<'v>(value: &'v Value<'v>, steps: &mut Vec<Step<'v>>, rule: &R
             }
             out.push('}');
         }
-        other => other.write(out),
+        other => out.push_str(&other.text()),
     }
 }
 

@@ -62,10 +62,6 @@ fn is_change(status: Option<PathStatus>) -> bool {
 }
 
 impl<'a> Record<'a> {
-    pub(crate) fn write<F: Read + Write + Seek>(&self, store: &mut Store<F>) -> io::Result<Span> {
-        store.append(&[&postcard::to_io(self, Vec::with_capacity(512)).map_err(io::Error::other)?])
-    }
-
     pub(crate) fn read(bytes: &'a [u8], statuses: &Statuses) -> io::Result<Self> {
         let mut record: Self = postcard::from_bytes(bytes).map_err(io::Error::other)?;
         record.status = record.is_truncated.then(|| statuses.untracked());

@@ -45,6 +45,8 @@ pub(crate) static NO_RULE: Rule = Rule {
 /// One setting of a rule, and the paths it applies to.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
+    /// As the rules file spells it.
+    pub(crate) path: String,
     pub(crate) pattern: Pattern,
     pub(crate) setting: Setting,
 }
@@ -74,7 +76,7 @@ impl Rules {
     /// Reads a TOML file. `file` is its name, for errors.
     ///
     /// # Errors
-    /// The first error, with its line and column.
+    /// The first error, with its line.
     pub fn parse(text: &str, file: &str) -> Result<Self, RulesError> {
         Self::parse_among(text, file, &["rule"])
     }
@@ -83,7 +85,7 @@ impl Rules {
     ///
     /// # Errors
     /// As [`Self::parse`].
-    pub fn parse_among(text: &str, file: &str, keys: &'static [&'static str]) -> Result<Self, RulesError> {
+    pub fn parse_among(text: &str, file: &str, keys: &[&str]) -> Result<Self, RulesError> {
         parse::parse(text, file, keys).map(Self)
     }
 
@@ -161,11 +163,6 @@ impl Rule {
 }
 
 impl Entry {
-    /// As the rules file spells it.
-    pub(crate) fn path(&self) -> String {
-        if self.setting == Setting::IgnoreArtifacts { ARTIFACTS_PATH.to_owned() } else { self.pattern.to_string() }
-    }
-
     pub(crate) fn is_payload_bits(&self) -> bool {
         self.setting.is_bits() && self.pattern.is_root()
     }

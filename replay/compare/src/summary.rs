@@ -10,7 +10,6 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    #[serde(default)]
     pub verdict: Verdict,
     pub counts: Counts,
     /// The paths that differ, excluding noise. At most 100, sorted by job count, highest first.
@@ -20,39 +19,29 @@ pub struct Summary {
     /// There were over 1,000 paths, and the deepest were not counted.
     pub paths_are_cut: bool,
     /// Every changed path, the most frequent first, and then the lost rankings. It is complete unless `paths_are_cut` is set.
-    #[serde(default)]
     pub changes: Vec<Change>,
     pub noise: Noise,
     /// Rules that did not have the intended effect.
-    #[serde(default)]
     pub rule_warnings: Vec<RuleWarning>,
     /// The worst jobs first: newly failing, failing without an old result, changed (by
     /// [`Measure`](crate::Measure), then by value), missing, newly fixed. At most 10 for each class and measure.
-    #[serde(default)]
     pub worst: Vec<JobDifference>,
     /// At most 10 jobs with their change of a label or other content, which in `worst` any change of a number hides.
-    #[serde(default)]
     pub changed_content: Vec<JobDifference>,
     /// The first 10 jobs that failed in both versions.
-    #[serde(default)]
     pub both_failed: Vec<JobDifference>,
     /// At most 100, sorted by the number of changed jobs, highest first.
-    #[serde(default)]
     pub distributions: Vec<Distribution>,
     /// Set by the caller, if it scored the results.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub score: Option<crate::Score>,
     /// The first of `failed_groups`, or else a group that leaves a path inconclusive.
-    #[serde(default)]
     pub worst_group: Option<GroupFinding>,
     /// Groups of jobs that failed a test or the limit of a score, the worst first. They may overlap. At most 100.
-    #[serde(default)]
     pub failed_groups: Vec<GroupFinding>,
     /// At most 100, the most frequent first.
-    #[serde(default)]
     pub new_errors: Vec<NewError>,
     /// `None` if no new result has a run time.
-    #[serde(default)]
     pub run_time: Option<RunTime>,
 }
 

@@ -5,8 +5,8 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 use crate::{
     About, Class, Counts, Decision, JobDifference, PathStatus, Summary,
     display::{
-        baseline, change, count, counted, distance, distribution_label, header, noisy_path_label, not_compared, notes,
-        number, path_label, printable, remark, share, sparkline, value,
+        baseline, change, count, counted, distance, distribution_label, findings, header, noisy_path_label,
+        not_compared, number, path_label, printable, remark, share, sparkline, value,
     },
     excerpt::excerpts_within,
     worst::selection,
@@ -31,7 +31,8 @@ pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
     lines.extend(paths(summary, colour));
 
     lines.extend(summary.score.iter().flat_map(crate::score::report::terminal));
-    lines.extend(notes(summary).flat_map(|note| wrapped(&note)));
+    lines.extend(findings(summary).iter().flat_map(|(title, text)| wrapped(&format!("{title}: {text}."))));
+    lines.extend(wrapped(&crate::run_time::describe(summary.run_time.as_ref())));
     lines.extend(summary.rule_warnings.iter().flat_map(|warning| wrapped(&format!("warning: {warning}"))));
     lines.extend(verdict(summary, colour));
     lines.iter().map(|line| format!("{}\n", line.trim_end())).collect()

@@ -57,7 +57,7 @@ pub fn import(
     let rows: Vec<(u64, String)> = if is_json {
         (1..).zip(text.lines().map(str::to_owned)).filter(|(_, row)| !row.trim().is_empty()).collect()
     } else {
-        let table = read_table(file).map_err(|error| Error::failed(error).with_code("INVALID"))?;
+        let table = read_table(&text, |_| None).map_err(|(line, problem)| line_error(file, line, problem))?;
         warn_of_text_among_numbers(file, &table, progress);
         table.into_iter().map(|(line, row)| (line, Value::Object(row).to_string())).collect()
     };

@@ -11,7 +11,7 @@ use arqon_proto::decode_text;
 use serde_json::Value;
 
 use super::format::{CASES_FILE, FORMAT, HEADER_FILE, Header, VERSION, decode};
-use super::json::{line_error, parse, problem_of};
+use super::json::{line_error, parse};
 use crate::pipeline::Case;
 
 /// Bounds the memory for a file without line endings.
@@ -21,27 +21,25 @@ pub(super) fn read_header(directory: &Path) -> Result<Header, Error> {
     let path = directory.join(HEADER_FILE);
     let advice = "a set is a directory written by `arqon eval save` or `arqon eval import`";
     let text = read_text(&path).map_err(|error| error.with_advice(advice))?;
-    let invalid = |error: serde_json::Error| line_error(&path, error.line() as u64, problem_of(error));
-    let at_key = |key: &str, problem: String| {
-        let index = text.lines().position(|line| line.contains(&format!("{key:?}"))).unwrap_or(0);
-        line_error(&path, index as u64 + 1, problem)
-    };
-    let given: Value = parse(&text).map_err(invalid)?;
+    header_of(&text).map_err(|problem| Error::failed(problem).at(path.display()).with_code("INVALID"))
+}
+
+fn header_of(text: &str) -> Result<Header, Box<dyn std::error::Error>> {
+    let given: Value = parse(text)?;
     if given["format"] != FORMAT {
-        return Err(at_key("format", format!("the format is {}, expected {FORMAT:?}", given["format"])));
+        return Err(format!("the format is {}, expected {FORMAT:?}", given["format"]).into());
     }
     if given["version"] != VERSION {
-        let problem = format!("the version is {}, and this binary reads {VERSION}; upgrade arqon", given["version"]);
-        return Err(at_key("version", problem));
+        return Err(
+            format!("the version is {}, and this binary reads {VERSION}; upgrade arqon", given["version"]).into()
+        );
     }
-    let header: Header = serde_json::from_str(&text).map_err(invalid)?;
-    if let Some(key) = unknown_key(&given, &serde_json::to_value(&header).map_err(Error::failed)?) {
-        return Err(at_key(key, format!("unknown field `{key}`")));
+    let header: Header = serde_json::from_str(text)?;
+    match unknown_key(&given, &serde_json::to_value(&header)?) {
+        Some(key) => Err(format!("unknown field `{key}`").into()),
+        None if header.shape.job_count == 0 => Err("job_count is 0, and a set needs at least one job".into()),
+        None => Ok(header),
     }
-    if header.shape.job_count == 0 {
-        return Err(at_key("job_count", "job_count is 0, and a set needs at least one job".to_owned()));
-    }
-    Ok(header)
 }
 
 /// A shape is also part of a replay's plan, where unknown fields are ignored. In a file they are typing errors.

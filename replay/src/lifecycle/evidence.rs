@@ -2,6 +2,7 @@
 //!
 //! Bounds are exact and one-sided (Clopper-Pearson). They assume independent jobs that resemble the live ones.
 
+use arqon_compare::binomial_tail;
 use arqon_proto::{lifecycle::MILLION, limits::LOAD_TEST_JOB_COUNT_MAX, wire};
 
 /// The evidence for one objective of an SLO. Shares are in parts per million.
@@ -71,25 +72,15 @@ fn lower_bound_ppm(bad_count: u64, count: u64) -> u32 {
     let mut plausible = MILLION;
     while plausible - excluded > 1 {
         let middle = u32::midpoint(excluded, plausible);
-        if binomial_cdf(bad_count, count, ratio(middle)) <= ratio(MILLION - Evidence::CONFIDENCE_PPM) {
+        if binomial_tail((count - bad_count) as usize, bad_count as usize, ratio(middle))
+            <= ratio(MILLION - Evidence::CONFIDENCE_PPM)
+        {
             excluded = middle;
         } else {
             plausible = middle;
         }
     }
     excluded
-}
-
-/// The probability that at most `bad_count` of `count` jobs are bad. Terms are logarithms, because the first underflow.
-fn binomial_cdf(bad_count: u64, count: u64, good_ratio: f64) -> f64 {
-    let odds = (1.0 - good_ratio) / good_ratio;
-    let mut term = count as f64 * good_ratio.ln();
-    let mut sum = term.exp();
-    for index in 0..bad_count {
-        term += (odds * (count - index) as f64 / (index + 1) as f64).ln();
-        sum += term.exp();
-    }
-    sum
 }
 
 #[cfg(test)]

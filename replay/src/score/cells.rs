@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use csv::StringRecord;
 use serde_json::Value;
 
 /// How R, pandas, databases and spreadsheets write a missing number.
@@ -12,27 +13,29 @@ const GROUP_MARKS: [char; 4] = ['\'', '’', '\u{a0}', '\u{202f}'];
 /// How a number is written.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Notation {
-    /// As in JSON.
-    Plain,
-    /// `1234,5` or `1234.5`. Spreadsheets separate cells with semicolons where the comma is the decimal mark.
-    EitherMark,
     /// `1,234.5`
     DecimalPoint,
     /// `1.234,5`
     DecimalComma,
+    /// `1234,5` and `1234.5` in one column.
+    EitherMark,
 }
 
 impl Notation {
-    pub(super) const ALL: [Self; 4] = [Self::Plain, Self::EitherMark, Self::DecimalPoint, Self::DecimalComma];
+    pub(super) const PURE: [Self; 2] = [Self::DecimalPoint, Self::DecimalComma];
+
+    /// The thousands separator and the decimal mark.
+    fn marks(self) -> [char; 2] {
+        match self {
+            Self::DecimalPoint => [',', '.'],
+            Self::DecimalComma => ['.', ','],
+            Self::EitherMark => [GROUP_MARKS[0], ','],
+        }
+    }
 
     /// A number or a boolean.
     pub(super) fn read(self, cell: &str) -> Option<Value> {
-        let text = match self {
-            Self::Plain => cell.to_lowercase(),
-            Self::EitherMark => cell.to_lowercase().replace(',', "."),
-            Self::DecimalPoint => ungrouped(cell, ',', '.')?,
-            Self::DecimalComma => ungrouped(cell, '.', ',')?,
-        };
+        let text = ungrouped(cell, self.marks())?.to_lowercase();
         let value = serde_json::from_str(&text).ok().filter(|value: &Value| value.is_number() || value.is_boolean())?;
         // A whole number that does not fit in 64 bits would lose digits.
         (!value.is_f64() || text.contains(['.', 'e'])).then_some(value)
@@ -45,7 +48,7 @@ fn is_code(cell: &str) -> bool {
     cell.split_once(['e', 'E']).is_some_and(|(start, end)| start.len() > 1 && is_digits(start) && is_digits(end))
 }
 
-fn ungrouped(cell: &str, separator: char, decimal_mark: char) -> Option<String> {
+fn ungrouped(cell: &str, [separator, decimal_mark]: [char; 2]) -> Option<String> {
     let (whole, fraction) = cell.split_at(cell.find(decimal_mark).unwrap_or(cell.len()));
     let groups: Vec<_> = whole.split(|mark| mark == separator || GROUP_MARKS.contains(&mark)).collect();
     let (first, rest) = groups.split_first()?;
@@ -59,80 +62,65 @@ fn is_missing(cell: &str) -> bool {
     is_error || MISSING.iter().any(|word| cell.eq_ignore_ascii_case(word))
 }
 
-/// What the cells of one column allow.
-#[derive(Clone, Debug)]
-pub(super) struct Column {
-    /// Those that fit every cell, the most likely first. None is left for text.
-    notations: Vec<Notation>,
-    /// Some cell is a whole number from 100 to 999.
-    has_hundreds: bool,
-    /// Neither the delimiter nor a cell shows that the comma of `1,234` separates thousands.
-    may_have_decimal_commas: bool,
-    /// The parts before the point, of cells such as `3.9` and of cells such as `3.10`.
-    majors: [BTreeSet<u8>; 2],
+/// Whether a column has versions, such as `3.9` and `3.10`. Amounts have a fixed number of decimals, or no trailing zeros.
+fn has_versions(cells: &[&str]) -> bool {
+    let parts = || {
+        cells.iter().filter_map(|cell| cell.split_once('.')).filter(|(major, _)| matches!(major.parse(), Ok(1_u8..)))
+    };
+    let short = BTreeSet::from_iter(parts().filter(|(_, minor)| minor.len() == 1).map(|(major, _)| major));
+    parts().any(|(major, minor)| matches!(minor.as_bytes(), [_, b'0']) && short.contains(major))
+}
+
+/// The notations that fit every cell of a column.
+fn notations(rows: &[StringRecord], index: usize) -> Vec<Notation> {
+    let cells = Vec::from_iter(rows.iter().map(|row| &row[index]).filter(|cell| !is_missing(cell)));
+    let is_numeric = !has_versions(&cells) && !cells.iter().any(|cell| is_code(cell));
+    let fits = |notation: &Notation| is_numeric && cells.iter().all(|cell| notation.read(cell).is_some());
+    let pure = Vec::from_iter(Notation::PURE.into_iter().filter(fits));
+    if pure.is_empty() && fits(&Notation::EitherMark) { vec![Notation::EitherMark] } else { pure }
+}
+
+/// The type of a column.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Column {
+    Text,
+    Values(Notation),
+    /// No number in the file shows its notation. This is the usual one for its delimiter.
+    Assumed(Notation),
 }
 
 impl Column {
-    pub(super) fn new(delimiter: u8) -> Self {
-        let notations = match delimiter {
-            b';' => vec![Notation::EitherMark, Notation::DecimalComma, Notation::DecimalPoint],
-            _ => vec![Notation::Plain, Notation::DecimalPoint],
+    /// Each row has at least `width` cells. Spreadsheets separate cells with semicolons where the comma is the decimal mark.
+    pub(super) fn all(rows: &[StringRecord], width: usize, delimiter: u8) -> Vec<Self> {
+        use Notation::{DecimalComma, DecimalPoint};
+        let columns = Vec::from_iter((0..width).map(|index| notations(rows, index)));
+        let is_proven = |notation| columns.contains(&vec![notation]);
+        let ambiguous = match delimiter {
+            b';' if is_proven(DecimalComma) => Self::Values(DecimalComma),
+            _ if delimiter == b',' || is_proven(DecimalPoint) => Self::Values(DecimalPoint),
+            b';' => Self::Assumed(DecimalComma),
+            _ => Self::Assumed(DecimalPoint),
         };
-        Self {
-            notations,
-            has_hundreds: false,
-            may_have_decimal_commas: !b",;".contains(&delimiter),
-            majors: Default::default(),
-        }
+        let column = |notations: &Vec<Notation>| match notations[..] {
+            [_, _] => ambiguous,
+            [only] if only == DecimalPoint || delimiter == b';' => Self::Values(only),
+            _ => Self::Text,
+        };
+        columns.iter().map(column).collect()
     }
 
-    /// Whether its numbers prove that the file has decimal commas.
-    pub(super) fn has_decimal_commas(&self) -> bool {
-        self.notations.contains(&Notation::DecimalComma) && !self.notations.contains(&Notation::DecimalPoint)
-    }
-
-    /// In a file with decimal commas, `1.500` is 1500.
-    pub(super) fn prefer_decimal_commas(&mut self) {
-        if self.notations.contains(&Notation::DecimalComma) {
-            self.notations = vec![Notation::DecimalComma];
-            self.may_have_decimal_commas = false;
-        }
-    }
-
-    /// Whether it has versions, such as `3.9` and `3.10`. Amounts have a fixed number of decimals, or no trailing zeros.
-    fn has_versions(&self) -> bool {
-        !self.majors[0].is_disjoint(&self.majors[1])
-    }
-
-    pub(super) fn add(&mut self, cell: &str) {
-        if !is_missing(cell) {
-            self.notations.retain(|notation| notation.read(cell).is_some() && !is_code(cell));
-            match cell.split_once('.').map(|(major, minor)| (major.parse(), minor.as_bytes())) {
-                Some((Ok(major @ 1..), [_])) => _ = self.majors[0].insert(major),
-                Some((Ok(major @ 1..), [_, b'0'])) => _ = self.majors[1].insert(major),
-                _ => {}
+    /// The value of one of its cells. `None` if it is missing.
+    pub(super) fn read(self, cell: &str) -> Result<Option<Value>, String> {
+        match self {
+            Self::Text => Ok((!cell.is_empty()).then(|| cell.into())),
+            Self::Assumed(notation) if cell.contains(notation.marks()[0]) => {
+                let [fraction, whole] = [".", ""].map(|mark| cell.replace([',', '.'], mark));
+                let mark = notation.marks()[1];
+                Err(format!(
+                    "{cell:?} may be {fraction} or {whole}; use the decimal mark {mark:?}, and no thousands separators"
+                ))
             }
-            self.has_hundreds |= matches!(cell.parse::<u16>(), Ok(100..1000));
-            self.may_have_decimal_commas &= Notation::DecimalComma.read(cell).is_some();
-        }
-    }
-
-    /// The value of a cell, after all have been added. `None` if it is missing.
-    pub(super) fn read(&self, cell: &str) -> Result<Option<Value>, String> {
-        let notation = self.notations.first().filter(|it| **it == Notation::Plain || !self.may_have_decimal_commas);
-        let Some(notation) = notation.filter(|_| !self.has_versions()) else {
-            return Ok((!cell.is_empty()).then(|| cell.into()));
-        };
-        let value = notation.read(cell);
-        // Next to 950, 1.234 is probably not a fraction.
-        let may_be_grouped = self.has_hundreds && self.notations.contains(&Notation::DecimalComma);
-        let grouped = may_be_grouped.then(|| Notation::DecimalComma.read(cell)).flatten();
-        match grouped.filter(|other| Some(other) != value.as_ref()) {
-            Some(other) => Err(format!(
-                "{cell:?} may be {} or {other}; use a decimal comma, and no thousands separators",
-                value.unwrap_or_default()
-            )),
-            None => Ok(value),
+            Self::Values(notation) | Self::Assumed(notation) => Ok(notation.read(cell)),
         }
     }
 }

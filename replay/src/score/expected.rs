@@ -4,17 +4,14 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use arqon_admin::Error;
+use arqon_proto::decode_text;
 use icu_normalizer::ComposingNormalizerBorrowed;
 use ring::digest::{SHA256, digest};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::quotes::check_quotes;
-use super::table::{DELIMITERS, Table, decode, line_of, records};
+use super::table::{Row, read_table};
 use super::text_of;
 use crate::manifest::digest_text;
-
-/// The header may follow a title or comments, within this many rows.
-const HEADER_ROW_COUNT_MAX: usize = 20;
 
 #[derive(Debug)]
 pub(crate) struct Expected {
@@ -65,70 +62,43 @@ fn find_text<'a>(value: &'a Value, matches: &dyn Fn(&str) -> bool) -> Option<&'a
 }
 
 fn parse(bytes: &[u8]) -> Result<Rows, String> {
-    let text = decode(bytes)?;
-    let rows = if text.trim_start().starts_with(['{', '[']) { json_rows(&text) } else { csv_rows(&text) }?;
+    let text = decode_text(bytes)?;
+    let at_line = |(line, problem)| format!("line {line}: {problem}");
+    let (unit, given) = match text.trim_start().starts_with(['{', '[']) {
+        true => ("record", json_rows(&text).map_err(|error| format!("invalid JSON: {error}"))?),
+        false => ("line", read_table(&text, |header| id_column(header.iter())).map_err(at_line)?),
+    };
+    let name = id_column(given.iter().flat_map(|(_, row)| row.keys().map(String::as_str)));
+    let name = name.ok_or("no row has a job_id or id; the header must be the first line")?.to_owned();
+    let mut rows = Rows::new();
+    for (number, mut row) in given {
+        let id = row.remove(&name).and_then(|id| text_of(&id));
+        // A row without values is a job that has not been labelled.
+        if row.values().all(Value::is_null) {
+            continue;
+        }
+        let id = id.ok_or_else(|| format!("{unit} {number}: the {name} is missing"))?;
+        let row = Value::Object(row).to_string();
+        if rows.insert(id.clone(), row.as_str().into()).is_some_and(|earlier| *earlier != row) {
+            return Err(format!("{unit} {number}: job {id:?} is listed twice, with different values"));
+        }
+    }
     if rows.is_empty() { Err("no row has a value besides its job id".to_owned()) } else { Ok(rows) }
 }
 
-/// The position of `job_id` or else `id`, in any spelling such as `Job ID`.
-fn id_column<'a>(names: impl Iterator<Item = &'a str>) -> Option<usize> {
-    let names: Vec<_> = names.map(|name| name.replace(['_', '-', ' '], "").to_lowercase()).collect();
-    ["jobid", "id"].into_iter().find_map(|wanted| names.iter().position(|name| name == wanted))
-}
-
-/// A row without values is a job that has not been labelled.
-fn insert(rows: &mut Rows, id: &str, row: Map<String, Value>) -> Result<(), String> {
-    if row.values().all(Value::is_null) {
-        return Ok(());
-    }
-    if id.is_empty() {
-        return Err("the job_id is missing".to_owned());
-    }
-    let row = Value::Object(row).to_string();
-    match rows.insert(id.to_owned(), row.as_str().into()) {
-        Some(earlier) if *earlier != row => Err(format!("job {id:?} is listed twice, with different values")),
-        _ => Ok(()),
-    }
+/// `job_id` or else `id`, in any spelling such as `Job ID`.
+fn id_column<'a>(names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let is_id = |name: &&str| ["jobid", "id"].contains(&&*name.replace(['_', '-', ' '], "").to_lowercase());
+    names.filter(is_id).max_by_key(|name| name.len())
 }
 
 /// Also reads one array of objects.
-fn json_rows(text: &str) -> Result<Rows, String> {
-    let mut rows = Rows::new();
-    let mut number = 0_u64;
-    for value in serde_json::Deserializer::from_str(text).into_iter::<Value>() {
-        let records = match value.map_err(|error| format!("invalid JSON: {error}"))? {
-            Value::Array(records) => records,
-            record => vec![record],
-        };
-        for record in records {
-            number += 1;
-            let Value::Object(mut row) = record else { return Err(format!("record {number} is not an object")) };
-            let name = id_column(row.keys().map(String::as_str)).and_then(|index| row.keys().nth(index).cloned());
-            let id = name.and_then(|name| text_of(&row.remove(&name)?)).unwrap_or_default();
-            insert(&mut rows, &id, row).map_err(|problem| format!("record {number}: {problem}"))?;
-        }
-    }
-    Ok(rows)
-}
-
-fn csv_rows(text: &str) -> Result<Rows, String> {
-    let found = DELIMITERS.iter().find_map(|delimiter| {
-        let mut first =
-            records(text, *delimiter).enumerate().take(HEADER_ROW_COUNT_MAX).filter(|(_, row)| row.len() > 1);
-        first.find_map(|(index, row)| Some((*delimiter, index, id_column(row.iter())?, row)))
-    });
-    let (delimiter, start, id, header) =
-        found.ok_or("no header has the column job_id or id and a column of values, and the first line is not JSON")?;
-    check_quotes(text, delimiter).map_err(|(line, problem)| format!("line {line}: {problem}"))?;
-    let body = || records(text, delimiter).skip(start + 1).filter(|row| *row != header);
-    let table = Table::new(&header, delimiter, body());
-    let mut rows = Rows::new();
-    for record in body() {
-        let at = |problem: String| format!("line {}: {problem}", line_of(text, &record));
-        let row = table.row(&record, Some(id)).map_err(at)?;
-        insert(&mut rows, record.get(id).unwrap_or_default(), row).map_err(at)?;
-    }
-    Ok(rows)
+fn json_rows(text: &str) -> Result<Vec<Row>, serde_json::Error> {
+    let records: Vec<_> = match text.trim_start().starts_with('[') {
+        true => serde_json::from_str(text)?,
+        false => serde_json::Deserializer::from_str(text).into_iter().collect::<Result<_, _>>()?,
+    };
+    Ok((1..).zip(records).collect())
 }
 
 #[cfg(test)]
@@ -140,7 +110,7 @@ mod tests {
         let utf16: Vec<_> = "\u{feff}id\tlabel\tp\r\n7\té\t0.5".encode_utf16().flat_map(u16::to_le_bytes).collect();
         let texts = [
             "job_id,label,p\n7,é,0.5\n8,,NA\n",
-            "\u{feff}Labels;;\r\n\r\nJob ID;label;p\r\n7; é ;0,5\r\n;;\r\n",
+            "\u{feff}\r\nJob ID;label;p\r\n7; é ;0,5\r\n;;\r\n",
             ",id,label,p\n0,7,\"é\",0.5\n1,7,é,0.50\n",
             "{\"id\": 7, \"label\": \"é\", \"p\": 0.5}\n\n{\"id\": 8, \"label\": null}",
             "[{\"job_id\": \"7\", \"label\": \"é\", \"p\": 0.5}]",
@@ -172,9 +142,11 @@ mod tests {
             (b"id,p\na,0,5", "line 2: the row has 3 cells"),
             (b"id,label\na,\"x\nb,y", "line 2: a quote is not closed"),
             (b"id,p,p\na,1,2", "\"p\" twice"),
-            (b"name,label\na,x", "no header"),
+            (b"name,label\na,x", "no row has a job_id"),
+            (b"job_id,id,label\na,1,x\n,2,y", "line 3: the job_id is missing"),
+            (b"Labels\nid,label\na,x", "line 1: the header needs"),
             (b"id,label\na,\xe9", "line 2 is not UTF-8 text"),
-            (b"{\"label\": 1}", "record 1: the job_id is missing"),
+            (b"{\"id\": 1}\n{\"label\": 1}", "record 2: the id is missing"),
         ] {
             assert!(parse(file).unwrap_err().contains(problem), "{problem}");
         }

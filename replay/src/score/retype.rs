@@ -44,7 +44,7 @@ fn retype(expected: &mut Value, found: &[&Value]) {
 fn readings(value: &Value) -> Vec<Value> {
     let Some(text) = value.as_str().filter(|text| text.len() <= 64) else { return Vec::new() };
     let text = text.replace([' ', '$', '€', '£', '¥'], "");
-    Notation::ALL.iter().filter_map(|notation| notation.read(&text)).collect()
+    Notation::PURE.iter().filter_map(|notation| notation.read(&text)).collect()
 }
 
 fn is_equal(one: &Value, other: &Value) -> bool {

@@ -1,130 +1,83 @@
 //! CSV files as spreadsheets and pandas save them.
 
 use std::collections::HashSet;
-use std::path::Path;
 
-use arqon_admin::Error;
 use csv::{ReaderBuilder, StringRecord, Trim};
 use serde_json::{Map, Value};
 
 use super::cells::Column;
 use super::quotes::{check_quotes, has_quoting};
 
-pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
-/// A line number, and the cells of the row that starts there by column name.
-type Row = (u64, Map<String, Value>);
+/// The line at which a row starts, and its values by column name, without blank cells and columns that have no name.
+pub(crate) type Row = (u64, Map<String, Value>);
 
-/// Reads a CSV file whose first row is the header. Rows omit blank cells and columns without a name.
-pub(crate) fn read_table(path: &Path) -> Result<Vec<Row>, Error> {
-    let file = path.display();
-    let text = std::fs::read(path).map_err(|error| error.to_string()).and_then(|bytes| decode(&bytes));
-    let text = text.map_err(|problem| Error::invalid_argument(format!("{file}: {problem}")))?;
-    rows(&text).map_err(|(line, problem)| Error::invalid_argument(format!("{file}:{line}: {problem}")))
-}
-
-fn rows(text: &str) -> Result<Vec<Row>, (u64, String)> {
+/// Reads CSV whose first row is the header. `text_column` names one that is never converted. The error has the line.
+pub(crate) fn read_table(
+    text: &str,
+    text_column: fn(&StringRecord) -> Option<&str>,
+) -> Result<Vec<Row>, (u64, String)> {
+    let text = &text.replace("\r\n", "\n").replace('\r', "\n");
     let headers = DELIMITERS.into_iter().rev().filter_map(|it| Some((it, records(text, it).next()?)));
     let (delimiter, header) =
         headers.max_by_key(|(_, header)| header.len()).ok_or((1, "the file is empty".to_owned()))?;
-    check_header(text, &header).map_err(|problem| (line_of(text, &header), problem.to_owned()))?;
-    let mut names = HashSet::new();
-    if let Some(name) = header.iter().find(|name| !name.is_empty() && !names.insert(*name)) {
-        return Err((line_of(text, &header), format!("the header has the column {name:?} twice")));
+    check_header(&header).map_err(|problem| (line_of(text, &header), problem))?;
+    if has_quoting(text, delimiter) {
+        check_quotes(text, delimiter)?;
     }
-    check_quotes(text, delimiter)?;
-    let body = || records(text, delimiter).skip(1).filter(|record| record.iter().any(|cell| !cell.is_empty()));
-    let table = Table::new(&header, delimiter, body());
-    let rows = body().map(|record| {
+    // Concatenated files repeat their header.
+    let body = Vec::from_iter(records(text, delimiter).filter(|record| *record != header));
+    let is_ragged =
+        |it: &&StringRecord| it.len() < header.len() || it.iter().skip(header.len()).any(|cell| !cell.is_empty());
+    if let Some(record) = body.iter().find(is_ragged) {
+        let (count, width, delimiter) = (record.len(), header.len(), char::from(delimiter));
+        let problem = format!("the row has {count} cells, the header {width}; quote values that contain {delimiter:?}");
+        return Err((line_of(text, record), problem));
+    }
+    let columns = Column::all(&body, header.len(), delimiter);
+    let columns = header
+        .iter()
+        .zip(columns)
+        .map(|(name, it)| (name, if text_column(&header) == Some(name) { Column::Text } else { it }));
+    let columns = Vec::from_iter(columns);
+    let row = |record: StringRecord| {
         let line = line_of(text, &record);
-        let row = if record.len() < header.len() { Err(table.ragged(&record)) } else { table.row(&record, None) };
-        row.map(|row| (line, row)).map_err(|problem| (line, problem))
-    });
-    rows.collect()
+        let mut row = Map::new();
+        for ((name, column), cell) in columns.iter().zip(&record).filter(|((name, _), _)| !name.is_empty()) {
+            row.extend(column.read(cell).map_err(|problem| (line, problem))?.map(|value| ((*name).to_owned(), value)));
+        }
+        Ok((line, row))
+    };
+    body.into_iter().map(row).collect()
 }
 
-/// Refuses the lines that spreadsheets put above the header.
-fn check_header(text: &str, header: &StringRecord) -> Result<(), &'static str> {
-    if header.get(0).is_some_and(|cell| cell.to_ascii_lowercase().starts_with("sep=")) {
-        return Err("the file starts with a `sep=` line; delete it, the separator is detected automatically");
+fn check_header(header: &StringRecord) -> Result<(), String> {
+    let mut names = HashSet::new();
+    match header.iter().find(|name| !name.is_empty() && !names.insert(*name)) {
+        Some(name) => Err(format!("the header has the column {name:?} twice")),
+        None if names.len() < 2 => {
+            Err("the header needs at least two columns; delete any title or `sep=` line above it".into())
+        }
+        None => Ok(()),
     }
-    let width = |record: &StringRecord| record.iter().filter(|cell| !cell.is_empty()).count();
-    if width(header) <= 1 && DELIMITERS.into_iter().any(|it| records(text, it).any(|record| width(&record) > 1)) {
-        return Err("the first row looks like a title, not a header; delete the rows above the column names");
-    }
-    Ok(())
 }
 
-/// The text of a UTF-8 or UTF-16 file, with Unix line ends.
-pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
-    Ok(arqon_proto::decode_text(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-pub(super) fn records(text: &str, delimiter: u8) -> impl Iterator<Item = StringRecord> {
+/// The rows that are not blank.
+fn records(text: &str, delimiter: u8) -> impl Iterator<Item = StringRecord> {
     let mut builder = ReaderBuilder::new();
-    builder
-        .delimiter(delimiter)
-        .has_headers(false)
-        .flexible(true)
-        .trim(Trim::All)
-        .quoting(has_quoting(text, delimiter));
+    builder.delimiter(delimiter).quoting(has_quoting(text, delimiter));
+    let reader = builder.has_headers(false).flexible(true).trim(Trim::All).from_reader(text.as_bytes());
     // Valid UTF-8 in memory, with rows of any length, cannot fail.
-    builder.from_reader(text.as_bytes()).into_records().flatten()
+    reader.into_records().flatten().filter(|record| !record.as_slice().is_empty())
 }
 
 /// A record's position is before the blank lines that precede it.
-pub(super) fn line_of(text: &str, record: &StringRecord) -> u64 {
+fn line_of(text: &str, record: &StringRecord) -> u64 {
     record.position().map_or(0, |position| {
         let rest = text.as_bytes().get(position.byte() as usize..).unwrap_or_default();
         position.line() + rest.iter().take_while(|byte| **byte == b'\n').count() as u64
     })
-}
-
-/// The names and types of a file's columns.
-pub(super) struct Table<'a> {
-    header: &'a StringRecord,
-    delimiter: u8,
-    columns: Vec<Column>,
-}
-
-impl<'a> Table<'a> {
-    pub(super) fn new(header: &'a StringRecord, delimiter: u8, body: impl Iterator<Item = StringRecord>) -> Self {
-        let mut columns = vec![Column::new(delimiter); header.len()];
-        for record in body {
-            columns.iter_mut().zip(&record).for_each(|(column, cell)| column.add(cell));
-        }
-        if columns.iter().any(Column::has_decimal_commas) {
-            columns.iter_mut().for_each(Column::prefer_decimal_commas);
-        }
-        Self { header, delimiter, columns }
-    }
-
-    /// The values of a record, without the column at `omitted`.
-    pub(super) fn row(&self, record: &StringRecord, omitted: Option<usize>) -> Result<Map<String, Value>, String> {
-        if record.iter().skip(self.header.len()).any(|cell| !cell.is_empty()) {
-            return Err(self.ragged(record));
-        }
-        let mut row = Map::new();
-        for (index, (name, cell)) in self.header.iter().zip(record).enumerate() {
-            if Some(index) != omitted
-                && !name.is_empty()
-                && let Some(value) = self.columns[index].read(cell)?
-                && row.insert(name.to_owned(), value).is_some()
-            {
-                return Err(format!("the header has the column {name:?} twice"));
-            }
-        }
-        Ok(row)
-    }
-
-    fn ragged(&self, record: &StringRecord) -> String {
-        let delimiter = char::from(self.delimiter);
-        format!(
-            "the row has {} cells, the header {}; quote values that contain {delimiter:?}",
-            record.len(),
-            self.header.len()
-        )
-    }
 }
 
 #[cfg(test)]
@@ -132,6 +85,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn rows(text: &str) -> Result<Vec<Row>, (u64, String)> {
+        read_table(text, |_| None)
+    }
 
     #[test]
     fn formula_errors_and_thousands_separators_leave_a_column_numeric() {
@@ -150,7 +107,9 @@ mod tests {
             (';', ["1\u{a0}234,5", "#WERT!"], json!([1234.5, null])),
             (';', ["0.5", "1.234"], json!([0.5, 1.234])),
             ('\t', ["0.5", "1,234"], json!([0.5, 1234])),
-            ('\t', ["2", "1,234"], json!(["2", "1,234"])),
+            ('\t', ["2", "1,2"], json!(["2", "1,2"])),
+            ('\t', ["2", "1.234"], json!([2, 1.234])),
+            (';', ["2", "1,234"], json!([2, 1.234])),
         ] {
             let body = cells.map(|cell| format!("x{delimiter}\"{cell}\"\n")).concat();
             let rows = rows(&format!("a{delimiter}n\n{body}")).unwrap();
@@ -192,6 +151,7 @@ mod tests {
             ("a,b\n1,\"x\n2,y\n", 2, "quote is not closed"),
             ("a,b\n1,\"x\n2,a \" y\n", 2, "quote is not closed"),
             ("a;b\nx;950\ny;1.234", 3, "may be 1.234 or 1234"),
+            ("a\tb\nx\t2\ny\t1,234", 3, "may be 1.234 or 1234"),
         ] {
             let found = rows(text).unwrap_err();
             assert!(found.0 == line && found.1.contains(problem), "{text}: {found:?}");

@@ -35,7 +35,7 @@ fn tail(terms: impl Iterator<Item = f64>) -> f64 {
 
 /// The chance that at least `count` of `count + others` events fall on a side that gets each with probability `share`.
 /// It is 1 unless that is more than expected.
-pub(crate) fn binomial_tail(count: usize, others: usize, share: f64) -> f64 {
+pub fn binomial_tail(count: usize, others: usize, share: f64) -> f64 {
     let n = count + others;
     let term = |k| log_choose(n, k) + k as f64 * libm::log(share) + (n - k) as f64 * libm::log1p(-share);
     if count as f64 > share * n as f64 { tail((count..=n).map(term)) } else { 1.0 }

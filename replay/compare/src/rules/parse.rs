@@ -1,216 +1,139 @@
-//! Parses the TOML rules file. The parser is hand-written so that every error names its key, line and column.
+//! Reads the TOML rules file.
 
-use toml::{
-    Spanned,
-    de::{DeTable, DeValue},
-};
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, de::IgnoredAny};
+use toml::Spanned;
 
 use super::{ARTIFACTS_PATH, DTYPE_PATH, Entry, Rule, SCHEMA_PATH, SHAPE_PATH, Setting, Tolerance};
 use crate::path::Pattern;
 
-/// An error in a rules file, with its position.
+/// An error in a rules file. It names the file, and quotes the line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{file}:{line}:{column}: {}{problem}", if key.is_empty() { String::new() } else { format!("{key}: ") })]
-pub struct RulesError {
-    pub file: String,
-    /// Starts at 1.
-    pub line: usize,
-    /// In characters, starting at 1.
-    pub column: usize,
-    /// Such as `rule.tolerance.absolute`. Empty if the file is not valid TOML.
-    pub key: String,
-    pub problem: String,
+#[error("{0}")]
+pub struct RulesError(String);
+
+#[derive(Deserialize)]
+struct File {
+    #[serde(default)]
+    rule: Vec<Spanned<RuleTable>>,
 }
 
-type Value<'a> = Spanned<DeValue<'a>>;
-
-#[derive(Clone, Copy)]
-struct Source<'a> {
-    text: &'a str,
-    file: &'a str,
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a [[rule]] table")]
+struct RuleTable {
+    schema: Option<String>,
+    exact: bool,
+    ignore: Vec<String>,
+    unordered: Vec<String>,
+    by_key: Vec<KeyTable>,
+    tolerance: Vec<ToleranceTable>,
+    cosine: Vec<CosineTable>,
+    bits: Vec<BitsTable>,
 }
 
-impl Source<'_> {
-    /// `at` is in bytes.
-    fn error(self, at: usize, key: &str, problem: impl ToString) -> RulesError {
-        let before = self.text.get(..at).unwrap_or(self.text);
-        let line_start = before.rfind('\n').map_or(0, |end| end + 1);
-        RulesError {
-            file: self.file.to_owned(),
-            line: before.matches('\n').count() + 1,
-            column: before[line_start..].chars().count() + 1,
-            key: key.to_owned(),
-            problem: problem.to_string(),
-        }
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with path and key")]
+struct KeyTable {
+    path: String,
+    key: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with path, and absolute or relative")]
+struct ToleranceTable {
+    path: String,
+    absolute: Option<f64>,
+    relative: Option<f64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with path and at_least")]
+struct CosineTable {
+    path: String,
+    at_least: f64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with path and at_most")]
+struct BitsTable {
+    path: String,
+    at_most: f64,
+}
+
+pub(super) fn parse(text: &str, file: &str, keys: &[&str]) -> Result<Vec<Rule>, RulesError> {
+    let error = |offset: usize, problem: &str| {
+        let index = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+        RulesError(format!("{file}:{}: {}: {problem}", index + 1, text.lines().nth(index).unwrap_or_default().trim()))
+    };
+    let invalid = |cause: toml::de::Error| error(cause.span().unwrap_or_default().start, cause.message());
+    let top: BTreeMap<Spanned<String>, IgnoredAny> = toml::from_str(text).map_err(invalid)?;
+    if let Some(key) = top.keys().find(|key| !keys.contains(&key.get_ref().as_str())) {
+        return Err(error(key.span().start, &format!("unknown field `{key}`, expected one of: {}", keys.join(", "))));
     }
-}
-
-pub(super) fn parse(text: &str, file: &str, keys: &'static [&'static str]) -> Result<Vec<Rule>, RulesError> {
-    let source = Source { text, file };
-    let document = DeTable::parse(source.text).map_err(|error| {
-        let at = error.span().map_or(0, |span| span.start);
-        source.error(at, "", error.message())
-    })?;
-    let top = Table::new(source, "", 0, document.get_ref(), keys)?;
     let mut rules: Vec<Rule> = Vec::new();
-    for table in top.tables("rule", &RULE_KEYS)? {
-        let rule = rule(&table)?;
+    for table in toml::from_str::<File>(text).map_err(invalid)?.rule {
+        let start = table.span().start;
+        let rule = rule(table.into_inner()).map_err(|problem| error(start, &problem))?;
         if rules.iter().any(|earlier| earlier.schema == rule.schema) {
-            return Err(table.error("schema", "an earlier rule has the same schema, and only the first match applies"));
+            return Err(error(start, "an earlier rule has the same schema, and only the first match applies"));
         }
         rules.push(rule);
     }
     Ok(rules)
 }
 
-const RULE_KEYS: [&str; 8] = ["schema", "exact", "ignore", "unordered", "by_key", "tolerance", "cosine", "bits"];
-
-fn rule(table: &Table<'_>) -> Result<Rule, RulesError> {
-    let schema = table.text("schema", "use \"*\" to match every schema")?;
-    let is_exact = table.get("exact").map_or(Some(false), |value| value.get_ref().as_bool());
-    let is_exact = is_exact.ok_or_else(|| table.error("exact", "expected true or false"))?;
-    if let (true, Some(key)) = (is_exact, RULE_KEYS[2..].iter().find(|key| table.get(key).is_some())) {
-        return Err(table.error(key, "cannot be combined with `exact = true`"));
-    }
-    let mut rule = Rule { schema: schema.to_owned(), is_exact, ..Rule::default() };
-    let mut add = |pattern, setting| rule.entries.push(Entry { pattern, setting });
-    for (at, path) in table.texts("ignore")? {
-        match path {
+fn rule(table: RuleTable) -> Result<Rule, String> {
+    let schema = table.schema.ok_or("schema is missing; use \"*\" to match every schema")?;
+    let mut rule = Rule { schema, is_exact: table.exact, ..Rule::default() };
+    let unchanged = rule.clone();
+    for path in table.ignore {
+        match &*path {
             SCHEMA_PATH => rule.ignores_schema = true,
             DTYPE_PATH => rule.ignores_dtype = true,
             SHAPE_PATH => rule.ignores_shape = true,
-            ARTIFACTS_PATH => add(Pattern::root(), Setting::IgnoreArtifacts),
-            path => add(table.pattern("ignore", at, path)?, Setting::Ignore),
+            ARTIFACTS_PATH => {
+                rule.entries.push(Entry { path, pattern: Pattern::root(), setting: Setting::IgnoreArtifacts })
+            }
+            _ => rule.add(path, Setting::Ignore)?,
         }
     }
-    for (at, path) in table.texts("unordered")? {
-        add(table.pattern("unordered", at, path)?, Setting::Unordered);
+    for path in table.unordered {
+        rule.add(path, Setting::Unordered)?;
     }
-    for entry in table.tables("by_key", &["path", "key"])? {
-        let path = entry.path()?;
-        let key = entry.text("key", "name the field that identifies an element")?;
-        let names = Pattern::parse(key).map_err(|problem| entry.error("key", problem))?.names();
-        let names = names.ok_or_else(|| entry.error("key", "expected one field of an element, such as id or a.id"))?;
-        add(path, Setting::Keyed(names));
+    for KeyTable { path, key } in table.by_key {
+        let invalid = || format!("by_key: the key {key:?} must be one field of an element, such as id or a.id");
+        rule.add(path, Setting::Keyed(Pattern::parse(&key).ok().and_then(Pattern::names).ok_or_else(invalid)?))?;
     }
-    for entry in table.tables("tolerance", &["path", "absolute", "relative"])? {
-        let (path, tolerance) = tolerance(&entry)?;
-        add(path, Setting::Tolerance(tolerance));
+    for ToleranceTable { path, absolute, relative } in table.tolerance {
+        absolute.or(relative).ok_or_else(|| format!("tolerance {path:?}: set `absolute`, `relative` or both"))?;
+        let absolute = within("tolerance.absolute", absolute.unwrap_or(0.0), 0.0, f64::MAX)?;
+        let relative = within("tolerance.relative", relative.unwrap_or(0.0), 0.0, 2.0)?;
+        rule.add(path, Setting::Tolerance(Tolerance { absolute, relative }))?;
     }
-    let cosine: fn(f64) -> Setting = Setting::Cosine;
-    for (key, limit, min, setting) in [("cosine", "at_least", -1.0, cosine), ("bits", "at_most", 0.0, Setting::Bits)] {
-        for entry in table.tables(key, &["path", limit])? {
-            let number = entry.number(limit, (min, 1.0))?.ok_or_else(|| entry.error(limit, "missing"))?;
-            add(entry.path()?, setting(number));
-        }
+    for CosineTable { path, at_least } in table.cosine {
+        rule.add(path, Setting::Cosine(within("cosine.at_least", at_least, -1.0, 1.0)?))?;
+    }
+    for BitsTable { path, at_most } in table.bits {
+        rule.add(path, Setting::Bits(within("bits.at_most", at_most, 0.0, 1.0)?))?;
+    }
+    if rule.is_exact && rule != unchanged {
+        return Err("`exact = true` cannot be combined with any key but schema".to_owned());
     }
     Ok(rule)
 }
 
-fn tolerance(entry: &Table<'_>) -> Result<(Pattern, Tolerance), RulesError> {
-    let absolute = entry.number("absolute", (0.0, f64::MAX))?;
-    let relative = entry.number("relative", (0.0, 2.0))?;
-    if absolute.is_none() && relative.is_none() {
-        return Err(entry.error("absolute", "missing; set `absolute`, `relative` or both"));
-    }
-    let tolerance = Tolerance { absolute: absolute.unwrap_or(0.0), relative: relative.unwrap_or(0.0) };
-    Ok((entry.path()?, tolerance))
+fn within(key: &str, number: f64, min: f64, max: f64) -> Result<f64, String> {
+    let end = if max < f64::MAX { format!(" to {max}") } else { String::new() };
+    let invalid = || format!("{key} is {number}, expected a number from {min}{end}");
+    (min..=max).contains(&number).then_some(number).ok_or_else(invalid)
 }
 
-/// A table that has been checked for unknown keys.
-struct Table<'a> {
-    source: Source<'a>,
-    /// The key prefix of this table, with a trailing dot.
-    name: String,
-    at: usize,
-    fields: &'a DeTable<'a>,
-}
-
-impl<'a> Table<'a> {
-    fn new(
-        source: Source<'a>,
-        name: &str,
-        at: usize,
-        fields: &'a DeTable<'a>,
-        known: &[&str],
-    ) -> Result<Self, RulesError> {
-        if let Some(unknown) = fields.keys().find(|key| !known.contains(&&**key.get_ref())) {
-            let key = format!("{name}{}", unknown.get_ref());
-            let problem = format!("unknown key; expected one of: {}", known.join(", "));
-            return Err(source.error(unknown.span().start, &key, problem));
-        }
-        Ok(Self { source, name: name.to_owned(), at, fields })
-    }
-
-    fn get(&self, key: &str) -> Option<&'a Value<'a>> {
-        self.fields.iter().find(|(name, _)| name.get_ref() == key).map(|(_, value)| value)
-    }
-
-    /// An error positioned at the key's value, or at the table if the key is missing.
-    fn error(&self, key: &str, problem: impl ToString) -> RulesError {
-        let at = self.get(key).map_or(self.at, |value| value.span().start);
-        self.source.error(at, &format!("{}{key}", self.name), problem)
-    }
-
-    /// A required string. `hint` says what to write if it is missing.
-    fn text(&self, key: &str, hint: &str) -> Result<&'a str, RulesError> {
-        let value = self.get(key).ok_or_else(|| self.error(key, format!("missing; {hint}")))?;
-        value.get_ref().as_str().ok_or_else(|| self.error(key, "expected a string"))
-    }
-
-    fn elements(&self, key: &str, example: &str) -> Result<&'a [Value<'a>], RulesError> {
-        let Some(value) = self.get(key) else { return Ok(&[]) };
-        let elements = value.get_ref().as_array().map(|array| &**array);
-        elements.ok_or_else(|| self.error(key, format!("expected an array, such as {example}")))
-    }
-
-    /// Returns each string with its byte offset.
-    fn texts(&self, key: &str) -> Result<Vec<(usize, &'a str)>, RulesError> {
-        let example = format!("{key} = [\"a.b\"]");
-        let texts = self.elements(key, &example)?.iter().map(|value| {
-            let at = value.span().start;
-            let text = value.get_ref().as_str().map(|text| (at, text));
-            text.ok_or_else(|| self.source.error(at, &format!("{}{key}", self.name), "expected a path in quotes"))
-        });
-        texts.collect()
-    }
-
-    fn tables(&self, key: &str, known: &[&str]) -> Result<Vec<Table<'a>>, RulesError> {
-        let name = format!("{}{key}", self.name);
-        let example = format!("[[{name}]]");
-        let tables = self.elements(key, &example)?.iter().map(|value| {
-            let at = value.span().start;
-            let problem = || format!("expected a table with the keys {}", known.join(", "));
-            let fields = value.get_ref().as_table().ok_or_else(|| self.source.error(at, &name, problem()))?;
-            Table::new(self.source, &format!("{name}."), at, fields, known)
-        });
-        tables.collect()
-    }
-
-    fn pattern(&self, key: &str, at: usize, path: &str) -> Result<Pattern, RulesError> {
-        let key = format!("{}{key}", self.name);
-        Pattern::parse(path).map_err(|problem| self.source.error(at, &key, format!("{path:?}: {problem}")))
-    }
-
-    fn path(&self) -> Result<Pattern, RulesError> {
-        let path = self.text("path", "use \"$\" for the whole payload")?;
-        self.pattern("path", self.get("path").map_or(self.at, |value| value.span().start), path)
-    }
-
-    fn number(&self, key: &str, (min, max): (f64, f64)) -> Result<Option<f64>, RulesError> {
-        let number = match self.get(key).map(|value| value.get_ref()) {
-            None => return Ok(None),
-            Some(DeValue::Integer(number)) => {
-                i64::from_str_radix(number.as_str(), number.radix()).ok().map(|number| number as f64)
-            }
-            Some(DeValue::Float(number)) => number.as_str().parse().ok(),
-            Some(_) => None,
-        };
-        match number.filter(|number| (min..=max).contains(number)) {
-            Some(number) => Ok(Some(number)),
-            None if max == f64::MAX => Err(self.error(key, format!("expected a number of at least {min}"))),
-            None => Err(self.error(key, format!("expected a number from {min} to {max}"))),
-        }
+impl Rule {
+    fn add(&mut self, path: String, setting: Setting) -> Result<(), String> {
+        let pattern = Pattern::parse(&path).map_err(|problem| format!("{} {path:?}: {problem}", setting.key()))?;
+        self.entries.push(Entry { path, pattern, setting });
+        Ok(())
     }
 }
 
@@ -251,31 +174,31 @@ exact = true
     }
 
     #[test]
-    fn errors_name_the_key_and_position() {
+    fn errors_name_the_key_and_line() {
         let rule = |rest: &str| format!("[[rule]]\nschema = \"a\"\n{rest}\n");
         for (text, parts) in [
             ("[[rule]\n".to_owned(), &["r.toml:1:"] as &[&str]),
-            ("[[rules]]\n".to_owned(), &["r.toml:1:3: rules: ", "one of: rule"]),
-            ("[rule]\nschema = \"a\"\n".to_owned(), &["r.toml:1:", "rule: ", "[[rule]]"]),
-            ("[[rule]]\nexact = true\n".to_owned(), &["r.toml:1:", "rule.schema: ", "missing"]),
-            (rule("ignored = []"), &["r.toml:3:1: rule.ignored: ", "unordered"]),
-            (rule("schema = \"b\""), &["r.toml:3:1: ", "duplicate"]),
-            (rule("[[rule]]\nschema = \"a\""), &["r.toml:4:10: rule.schema: ", "earlier"]),
-            (rule("exact = 1"), &["r.toml:3:9: rule.exact: ", "true or false"]),
-            (rule("ignore = \"a\""), &["r.toml:3:10: rule.ignore: ", "[\"a.b\"]"]),
-            (rule("ignore = [\n  \"é\", \"a[x]\"]"), &["r.toml:4:8: rule.ignore: ", "a[x]", "[*]"]),
-            (rule("ignore = [1]"), &["r.toml:3:11: rule.ignore: ", "quotes"]),
-            (rule("exact = true\nignore = [\"a\"]"), &["r.toml:4:10: rule.ignore: ", "exact"]),
-            (rule("by_key = [{ path = \"a\" }]"), &["r.toml:3:11: rule.by_key.key: ", "missing"]),
-            (rule("by_key = [{ path = \"a\", key = \"**\" }]"), &["r.toml:3:31: rule.by_key.key: "]),
-            (rule("tolerance = [{ path = \"a\" }]"), &["r.toml:3:14: rule.tolerance.absolute: ", "relative"]),
-            (rule("tolerance = [{ absolute = 1 }]"), &["r.toml:3:14: rule.tolerance.path: ", "missing"]),
-            (rule("[[rule.tolerance]]\npath = \"a\"\nabsolute = -1"), &["r.toml:5:12: rule.tolerance.absolute: "]),
-            (rule("[[rule.tolerance]]\npath = \"a\"\nabsolute = inf"), &["r.toml:5:12: ", "number of at least 0"]),
-            (rule("[[rule.tolerance]]\npath = \"a\"\nrelative = nan"), &["r.toml:5:12: ", "from 0 to 2"]),
-            (rule("cosine = [{ path = \"a\", at_least = \"1\" }]"), &["r.toml:3:36: rule.cosine.at_least: "]),
-            (rule("bits = [{ path = \"a\", at_most = 1.5 }]"), &["r.toml:3:33: rule.bits.at_most: ", "0 to 1"]),
-            (rule("bits = [{ path = \"a\", most = 1 }]"), &["r.toml:3:23: rule.bits.most: ", "at_most"]),
+            ("[[rules]]\n".to_owned(), &["r.toml:1: ", "`rules`", "one of: rule"]),
+            ("[rule]\nschema = \"a\"\n".to_owned(), &["r.toml:1: [rule]: ", "sequence"]),
+            ("[[rule]]\nexact = true\n".to_owned(), &["r.toml:1: ", "schema is missing"]),
+            (rule("ignored = []"), &["r.toml:3: ", "`ignored`", "unordered"]),
+            (rule("schema = \"b\""), &["r.toml:3: schema", "duplicate"]),
+            (rule("[[rule]]\nschema = \"a\""), &["r.toml:3: ", "earlier rule has the same schema"]),
+            (rule("exact = 1"), &["r.toml:3: exact", "boolean"]),
+            (rule("ignore = \"a\""), &["r.toml:3: ignore", "sequence"]),
+            (rule("ignore = [\n  \"é\", \"a[x]\"]"), &["r.toml:1: ", "ignore \"a[x]\"", "[*]"]),
+            (rule("ignore = [1]"), &["r.toml:3: ignore", "string"]),
+            (rule("exact = true\nignore = [\"(schema)\"]"), &["r.toml:1: ", "exact"]),
+            (rule("by_key = [{ path = \"a\" }]"), &["r.toml:3: by_key", "missing field `key`"]),
+            (rule("by_key = [{ path = \"a\", key = \"**\" }]"), &["r.toml:1: ", "by_key", "\"**\""]),
+            (rule("tolerance = [{ path = \"a\" }]"), &["r.toml:1: ", "tolerance \"a\"", "relative"]),
+            (rule("tolerance = [{ absolute = 1 }]"), &["r.toml:3: tolerance", "missing field `path`"]),
+            (rule("[[rule.tolerance]]\npath = \"a\"\nabsolute = -1"), &["r.toml:1: ", "tolerance.absolute is -1"]),
+            (rule("[[rule.tolerance]]\npath = \"a\"\nabsolute = inf"), &["is inf, expected a number from 0"]),
+            (rule("[[rule.tolerance]]\npath = \"a\"\nrelative = nan"), &["tolerance.relative", "from 0 to 2"]),
+            (rule("cosine = [{ path = \"a\", at_least = \"1\" }]"), &["r.toml:3: cosine", "string \"1\""]),
+            (rule("bits = [{ path = \"a\", at_most = 1.5 }]"), &["bits.at_most", "0 to 1"]),
+            (rule("bits = [{ path = \"a\", most = 1 }]"), &["r.toml:3: bits", "`most`", "at_most"]),
         ] {
             let error = parse(&text, "r.toml", &["rule"]).unwrap_err().to_string();
             assert!(parts.iter().all(|part| error.contains(part)), "{error} should have {parts:?}");

@@ -20,12 +20,12 @@ impl Pairs {
     }
 
     pub(crate) fn add(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<()> {
-        let first = self.store.append_outcome(old)?;
+        let first = self.store.put(old)?;
         let Outcome { appended_ms, replay_created_ms, run_us, .. } = *old;
         let is_same = old.calls.has_arguments_of(&new.calls)
             && !new.calls.is_result_assumed
             && *old == Outcome { appended_ms, replay_created_ms, run_us, calls: old.calls.clone(), ..new.clone() };
-        let second = if is_same { first } else { self.store.append_outcome(new)? };
+        let second = if is_same { first } else { self.store.put(new)? };
         self.spans.insert(job, [first, second]);
         Ok(())
     }

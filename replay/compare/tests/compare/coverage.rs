@@ -30,7 +30,7 @@ fn every_kind_of_entry_is_reported_when_it_has_no_effect() {
         ("cosine=[{path='$',at_least=0.9}]", RESULT, "the value is an object, not an array of numbers"),
         ("cosine=[{path='items',at_least=0.9}]", RESULT, "elements that are not numbers"),
         ("cosine=[{path='$',at_least=0.9}]", "plain text", "the payload is not JSON"),
-        ("ignore=['n']", r#"{"n":NaN}"#, "the payload is not JSON at byte 5"),
+        ("ignore=['n']", r#"{"n":NaN}"#, "the payload is not JSON: expected value at line 1 column 6"),
         ("bits=[{path='s',at_most=0.1}]", RESULT, "not base64"),
         ("bits=[{path='v',at_most=0.1}]", RESULT, "not a base64 string"),
         ("bits=[{path='$',at_most=0.1}]\nignore=['n']", RESULT, "takes precedence"),

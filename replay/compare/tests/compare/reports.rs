@@ -203,28 +203,16 @@ fn the_terminal_report_lists_the_most_serious_first() {
 }
 
 #[test]
-fn junit_fails_only_on_regressions() {
+fn junit_fails_unless_the_verdict_is_pass() {
     let same = (Some(succeeded("1")), Some(succeeded("1")), None);
-    let fixed =
-        compared("", &[(Some(failed("why")), Some(succeeded("1")), None), (None, Some(succeeded("1")), None), same]);
-    assert!(junit(&fixed, &About::default()).contains("tests=\"10\" failures=\"0\""));
+    assert!(
+        junit(&compared("", std::slice::from_ref(&same)), &About::default()).contains("tests=\"1\" failures=\"0\"")
+    );
+    let fixed = compared("", &[(Some(failed("why")), Some(succeeded("1")), None), same]);
+    assert!(junit(&fixed, &About::default()).contains("tests=\"2\" failures=\"2\""));
     let missing =
         compared("", &[(Some(succeeded("1")), None, None), (Some(succeeded("[1]")), Some(succeeded("[2]")), None)]);
-    assert!(junit(&missing, &About::default()).contains("tests=\"11\" failures=\"4\""));
-}
-
-#[test]
-fn junit_reports_whether_the_comparison_is_conclusive_and_complete() {
-    let equal = compared("", &[(Some(succeeded("1")), Some(succeeded("1")), None)]);
-    let both_failed = compared("", &[(Some(failed("why")), Some(failed("why")), None)]);
-    let trimmed = About { incomplete: Some("trimmed".to_owned()), ..About::default() };
-    let passing = junit(&equal, &About::default());
-    let failing = junit(&both_failed, &trimmed);
-    for (name, message) in [("conclusive", "no job succeeded"), ("complete", "trimmed")] {
-        let case = format!(r#"classname="replay.comparison" name="{name}""#);
-        assert!(passing.contains(&format!("{case}/>")), "{passing}");
-        assert!(failing.contains(&format!(r#"{case}><failure message="{message}"#)), "{failing}");
-    }
+    assert!(junit(&missing, &About::default()).contains("tests=\"3\" failures=\"3\""));
 }
 
 #[test]
@@ -260,8 +248,8 @@ fn every_report_shows_the_verdict_and_what_it_could_have_missed() {
     let jobs: Vec<_> = (0..300).map(|job| (result(job, 0), result(job, 1), result(job, 2))).collect();
     let summary = compared("", &jobs);
     let about = About::default();
-    let screen = terminal(&summary, &about, false).replace("\n  ", " ");
-    for report in [screen, markdown(&summary, &about), html(&summary, &about), junit(&summary, &about)] {
+    let [screen, xml] = [terminal(&summary, &about, false), junit(&summary, &about)].map(|it| it.replace("\n  ", " "));
+    for report in [screen, markdown(&summary, &about), html(&summary, &about), xml] {
         let missed = summary.verdict.could_have_missed.as_deref().unwrap();
         for part in [" inconclusive", "essay", "score", "ignored", "trace", "weight", missed] {
             assert!(report.contains(part), "{part} is in {report}");

@@ -68,7 +68,7 @@ def cases(directory):
 
 
 def junit_failures(path):
-    return [failure.get("message") for failure in ElementTree.parse(path).iter("failure")]
+    return [failure.text for failure in ElementTree.parse(path).iter("failure")]
 
 
 @pytest.fixture
@@ -251,10 +251,9 @@ def test_a_damaged_job_is_refused_with_its_line(copy, damage, message):
         ('"job_count": 3', '"job_count": 0', "job_count is 0"),
     ],
 )
-def test_a_damaged_header_is_refused_with_its_line(copy, old, new, message):
-    before, _, after = (copy / "set.json").read_text().partition(old)
-    (copy / "set.json").write_text(before + new + after)
-    assert f"set.json:{len(before.splitlines())}: {message}" in refusal(copy)
+def test_a_damaged_header_is_refused(copy, old, new, message):
+    (copy / "set.json").write_text((copy / "set.json").read_text().replace(old, new, 1))
+    assert f"set.json: {message}" in refusal(copy)
 
 
 def test_a_damaged_or_missing_artifact_is_refused(copy):
