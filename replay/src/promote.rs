@@ -177,7 +177,7 @@ impl Candidate {
             // A first refusal is the one that has just been stored.
             let other = other.filter(|it| self.last_verdict.is_refusal() || it.code() != "VERSION_REFUSED");
             let other = other.map(|error| format!(". Also, {error}")).unwrap_or_default();
-            let message = format!("verdict {}: {judgement}{other}", judgement.decision().label());
+            let message = format!("verdict {}: {judgement}{other}", judgement.decision());
             return Err(PromoteError::new(message, Obstacle::Findings(judgement)));
         }
         self.try_out(control, &admission, options, progress).await?;

@@ -32,8 +32,8 @@ fn version(report: &VersionReport) -> Value {
         "errors": report.figures.failed_count,
         "latency_p50_us": latency.map(|latency| int64(latency.p50_us)),
         "latency_p99_us": latency.map(|latency| int64(latency.p99_us)),
-        "slo_state": report.slo_state().name(),
-        "final_slo_state": report.final_slo_state().name(),
+        "slo_state": report.slo_state().to_string(),
+        "final_slo_state": report.final_slo_state().to_string(),
         "outcomes": { "succeeded": succeeded, "failed": failed, "open": open, "unknown": unknown },
     })
 }

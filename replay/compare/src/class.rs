@@ -1,6 +1,7 @@
 //! Classification of a job by its old and new outcome.
 
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 /// Each job has exactly one class.
 ///
@@ -13,16 +14,21 @@ use serde::{Deserialize, Serialize};
 /// | failed | succeeded | newly fixed |
 /// | any | none | missing |
 /// | none | any | only new |
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Class {
     #[default]
     Equal,
+    #[strum(to_string = "both failed")]
     BothFailed,
     Changed,
+    #[strum(to_string = "newly failing")]
     NewlyFailing,
+    #[strum(to_string = "newly fixed")]
     NewlyFixed,
     Missing,
+    #[strum(to_string = "only new")]
     OnlyNew,
 }
 
@@ -36,17 +42,4 @@ impl Class {
         Class::Missing,
         Class::OnlyNew,
     ];
-
-    /// The name shown in reports.
-    pub fn label(self) -> &'static str {
-        match self {
-            Class::Equal => "equal",
-            Class::BothFailed => "both failed",
-            Class::Changed => "changed",
-            Class::NewlyFailing => "newly failing",
-            Class::NewlyFixed => "newly fixed",
-            Class::Missing => "missing",
-            Class::OnlyNew => "only new",
-        }
-    }
 }

@@ -120,7 +120,7 @@ impl Coverage {
         for (rule, usages) in rules.all().iter().zip(&self.rules) {
             let warning = |entry: Option<&Entry>, problem, jobs, reason| RuleWarning {
                 schema: rule.schema.clone(),
-                key: entry.map_or("schema", |entry| entry.setting.key()).to_owned(),
+                key: entry.map_or_else(|| "schema".to_owned(), |entry| entry.setting.to_string()),
                 path: entry.map(|entry| entry.path.clone()),
                 problem,
                 jobs,

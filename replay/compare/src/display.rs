@@ -45,7 +45,7 @@ pub(crate) fn counted(number: u64, noun: &str) -> String {
 /// The decision and its reasons on one line, as an error message.
 impl fmt::Display for Verdict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "verdict {}", self.decision.label())?;
+        write!(formatter, "verdict {}", self.decision)?;
         for (index, reason) in self.reasons.iter().enumerate() {
             write!(formatter, "{} {}", if index == 0 { ":" } else { ";" }, printable(&reason.message))?;
         }
@@ -201,10 +201,10 @@ pub(crate) fn distribution_label(one: &Distribution, all: &[Distribution]) -> St
 /// What happened to a job: its class, or the measure and value of its change.
 pub(crate) fn change(job: &JobDifference) -> String {
     match (job.kind, job.measure, job.value) {
-        (Class::Changed, Some(measure), Some(value)) => format!("{} {}", measure.label(), number(value)),
-        (Class::Changed, Some(measure), None) => format!("{} changed", measure.label()),
+        (Class::Changed, Some(measure), Some(value)) => format!("{measure} {}", number(value)),
+        (Class::Changed, Some(measure), None) => format!("{measure} changed"),
         (Class::OnlyNew, ..) => "failing, no old result".to_owned(),
-        (class, ..) => class.label().to_owned(),
+        (class, ..) => class.to_string(),
     }
 }
 

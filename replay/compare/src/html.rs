@@ -11,7 +11,7 @@ const DISTRIBUTION_COUNT_MAX: usize = 12;
 
 /// Renders the summary as a responsive page that supports light and dark themes.
 pub fn html(summary @ Summary { verdict, .. }: &Summary, about: &About) -> String {
-    let decision = verdict.decision.label();
+    let decision = verdict.decision;
     let reasons = String::from_iter(verdict.reasons.iter().map(|reason| Html.paragraph(&escaped(&reason.message))));
     let missed = String::from_iter(verdict.could_have_missed.iter().map(|missed| Html.remark(&escaped(missed))));
     let body = [
@@ -42,7 +42,7 @@ fn list(entries: impl IntoIterator<Item = (&'static str, String)>) -> String {
 
 fn bar(counts: &Counts) -> String {
     let present = || Class::ALL.into_iter().filter(|class| counts.of(*class) > 0);
-    let label: Vec<_> = present().map(|class| format!("{} {}", count(counts.of(class)), class.label())).collect();
+    let label: Vec<_> = present().map(|class| format!("{} {class}", count(counts.of(class)))).collect();
     let parts = present().map(|it| format!("<span class=\"{}\" style=\"flex:{}\"></span>", style(it), counts.of(it)));
     format!("<div class=\"bar\" role=\"img\" aria-label=\"{}\">{}</div>\n", label.join(", "), String::from_iter(parts))
 }
@@ -64,7 +64,7 @@ fn distributions(all: &[Distribution]) -> String {
 
 fn chart(one: &Distribution, path: &str) -> String {
     let hint = if one.measure == Measure::CosineDistance { " (1 − similarity)" } else { "" };
-    let title = format!("{} <span class=\"soft\">{}{hint}</span>", Html.code(path), one.measure.label());
+    let title = format!("{} <span class=\"soft\">{}{hint}</span>", Html.code(path), one.measure);
     let highest = one.histogram.iter().map(|bin| bin.jobs).fold(1, u64::max);
     let [jobs, highest_jobs] = [one.jobs, highest].map(|jobs| counted(jobs, "job"));
     let part = |(class, jobs): (Class, u64)| {

@@ -13,7 +13,7 @@ const DISTRIBUTION_COUNT_MAX: usize = 10;
 pub fn markdown(summary: &Summary, about: &About) -> String {
     let verdict = &summary.verdict;
     let header = Vec::from_iter(header(about).iter().map(|(name, value)| format!("{name} {}", Markdown.code(value))));
-    let mut paragraphs = vec![format!("## Verdict: {}", verdict.decision.label())];
+    let mut paragraphs = vec![format!("## Verdict: {}", verdict.decision)];
     paragraphs.extend((!header.is_empty()).then(|| header.join(", ")));
     paragraphs.extend(verdict.reasons.iter().map(|reason| format!("- {}", Markdown.sentence(&reason.message))));
     paragraphs.extend(verdict.could_have_missed.clone());
@@ -33,7 +33,7 @@ fn distributions(all: &[Distribution]) -> String {
         let path = Markdown.code(&distribution_label(one, all));
         let [min, p50, p90, p99, max] = [one.min, one.p50, one.p90, one.p99, one.max].map(number);
         let histogram = format!("`{}`", sparkline(one));
-        [path, one.measure.label().to_owned(), count(one.jobs), count(one.changed), min, p50, p90, p99, max, histogram]
+        [path, one.measure.to_string(), count(one.jobs), count(one.changed), min, p50, p90, p99, max, histogram]
     });
     let header = ["path", "measure", "jobs", "changed", "min", "p50", "p90", "p99", "max", "histogram (log scale)"];
     let more = all.len().saturating_sub(DISTRIBUTION_COUNT_MAX) as u64;

@@ -2,6 +2,8 @@
 
 mod parse;
 
+use strum::Display;
+
 use crate::path::{Pattern, Step};
 pub use parse::RulesError;
 
@@ -51,12 +53,16 @@ pub(crate) struct Entry {
     pub(crate) setting: Setting,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+/// It is displayed as its key in the rules file.
+#[derive(Clone, Debug, PartialEq, Display)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Setting {
     Ignore,
+    #[strum(to_string = "ignore")]
     IgnoreArtifacts,
     Unordered,
     /// Elements are paired by the field at this path.
+    #[strum(to_string = "by_key")]
     Keyed(Vec<String>),
     Tolerance(Tolerance),
     /// The minimum cosine similarity.
@@ -180,18 +186,6 @@ impl Entry {
 }
 
 impl Setting {
-    /// Its key in the rules file.
-    pub(crate) fn key(&self) -> &'static str {
-        match self {
-            Self::Ignore | Self::IgnoreArtifacts => "ignore",
-            Self::Unordered => "unordered",
-            Self::Keyed(_) => "by_key",
-            Self::Tolerance(_) => "tolerance",
-            Self::Cosine(_) => "cosine",
-            Self::Bits(_) => "bits",
-        }
-    }
-
     pub(crate) fn is_reordering(&self) -> bool {
         matches!(self, Self::Unordered | Self::Keyed(_))
     }

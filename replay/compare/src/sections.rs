@@ -30,7 +30,7 @@ pub(crate) fn figures(markup: Markup, summary: &Summary, about: &About) -> Strin
 
 /// The CSS class that sets the colour.
 pub(crate) fn style(class: Class) -> String {
-    class.label().replace(' ', "-")
+    class.to_string().replace(' ', "-")
 }
 
 fn classes(markup: Markup, summary: &Summary) -> String {
@@ -44,7 +44,7 @@ fn classes(markup: Markup, summary: &Summary) -> String {
             None => example.job.to_string(),
         });
         let examples = remark(class, counts).unwrap_or_else(|| Vec::from_iter(examples).join(", "));
-        row(markup.keyed(&style(class), class.label()), counts.of(class), examples)
+        row(markup.keyed(&style(class), &class.to_string()), counts.of(class), examples)
     });
     let others = not_compared(counts).map(|(name, jobs)| row(markup.keyed("", name), jobs, String::new()));
     markup.table(None, ["class", "jobs", "share", "examples"], 1..3, classes.chain(others))
@@ -63,7 +63,7 @@ fn noise(markup: Markup, Summary { verdict, noise, .. }: &Summary) -> String {
     }
     let rows = verdict.paths.iter().take(markup.row_count_max()).map(|one| {
         let path = markup.code(&noisy_path_label(one, &verdict.paths));
-        let status = markup.keyed(&format!("status {}", one.status.label()), one.status.label());
+        let status = markup.keyed(&format!("status {}", one.status), &one.status.to_string());
         let [old, new] = noisy_path_changes(one, noise).map(|changes| markup.plain(&changes));
         [path, status, old, new, markup.sentence(&one.message)]
     });

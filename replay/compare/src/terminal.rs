@@ -78,7 +78,7 @@ fn classes(counts: &Counts, colour: bool) -> Vec<String> {
         let remark = remark(class, counts).unwrap_or_default();
         let mark = paint(&mark.to_string(), code, colour);
         let share = share(number, counts);
-        lines.push(format!("{mark} {:<14}{:>13} {share:>8}  {remark}", class.label(), count(number)));
+        lines.push(format!("{mark} {class:<14}{:>13} {share:>8}  {remark}", count(number)));
     }
     lines.extend(
         not_compared(counts).map(|(name, jobs)| format!("  {name:<14}{:>13} {:>8}", count(jobs), share(jobs, counts))),
@@ -148,7 +148,7 @@ fn distributions(summary: &Summary, colour: bool) -> Vec<String> {
         truncate(&format!("{} {jobs:>10}{p50:>9}{p90:>9}{p99:>9}{max:>9}  {histogram}", pad(name, 31)), WIDTH)
     };
     let rows = all.iter().take(DISTRIBUTION_COUNT_MAX).map(|one| {
-        let measure = one.measure.label().trim_end_matches(" difference");
+        let measure = one.measure.to_string().replace(" difference", "");
         let name = format!("{} {measure}", truncate(&distribution_label(one, all), 30 - measure.len()));
         let [p50, p90, p99, max] = [one.p50, one.p90, one.p99, one.max].map(|value| format!(" {}", number(value)));
         line(&name, [count(one.jobs), p50, p90, p99, max], &sparkline(one))
@@ -209,7 +209,7 @@ fn verdict(Summary { verdict, noise, .. }: &Summary, colour: bool) -> Vec<String
         texts.push(format!("- {title}: {}", names.join(", ")));
     }
     texts.extend(verdict.could_have_missed.clone());
-    let title = paint(&format!("verdict: {}", verdict.decision.label()), code, colour);
+    let title = paint(&format!("verdict: {}", verdict.decision), code, colour);
     [String::new(), title].into_iter().chain(texts.iter().flat_map(|text| wrapped(text))).collect()
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 use crate::{
     Change, Counts,
@@ -17,24 +18,14 @@ pub const FAILURE_PATH: &str = "(failure)";
 const REASON_COUNT_MAX: usize = 3;
 
 /// Greater is worse.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Decision {
     Pass,
     #[default]
     Inconclusive,
     Fail,
-}
-
-impl Decision {
-    /// The name shown in reports.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Inconclusive => "inconclusive",
-            Self::Fail => "fail",
-        }
-    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -160,8 +151,9 @@ pub struct PathVerdict {
 }
 
 /// Greater is worse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum PathStatus {
     Pass,
     /// A timestamp or a UUID.
@@ -171,20 +163,6 @@ pub enum PathStatus {
     Inconclusive,
     Unjudgeable,
     Fail,
-}
-
-impl PathStatus {
-    /// The name shown in reports.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Ignored => "ignored",
-            Self::Scored => "scored",
-            Self::Inconclusive => "inconclusive",
-            Self::Unjudgeable => "unjudgeable",
-            Self::Fail => "fail",
-        }
-    }
 }
 
 impl Verdict {
@@ -213,7 +191,7 @@ impl Verdict {
                 self.add(kind, format!("{} {}", one.path, one.message));
             }
             if let more @ 1.. = found.count() {
-                self.add(kind, format!("{}: {}", counted(more as u64, "more path"), status.label()));
+                self.add(kind, format!("{}: {status}", counted(more as u64, "more path")));
             }
         }
         self.paths = paths;

@@ -3,36 +3,28 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 use crate::{ChangedCall, Class, Job, Outcome, excerpt::excerpt, input, limits::EXAMPLE_COUNT_MAX};
 
 /// How a difference is measured. Of two measures, the greater one is ranked as worse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Measure {
     /// Another string, boolean or binary value. It has no magnitude.
     Content,
     /// The absolute difference between two numbers.
+    #[strum(to_string = "absolute difference")]
     Absolute,
     /// The fraction of bits that differ, from 0 to 1.
+    #[strum(to_string = "bit-error rate")]
     BitErrorRate,
     /// One minus the cosine similarity, from 0 to 2.
+    #[strum(to_string = "cosine distance")]
     CosineDistance,
     /// A value is missing, empty or NaN, or has another type or length. It has no magnitude.
     Structure,
-}
-
-impl Measure {
-    /// The name shown in reports.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Content => "content",
-            Self::Absolute => "absolute difference",
-            Self::BitErrorRate => "bit-error rate",
-            Self::CosineDistance => "cosine distance",
-            Self::Structure => "structure",
-        }
-    }
 }
 
 /// A measure and its value, if it has a magnitude. Greater is worse.

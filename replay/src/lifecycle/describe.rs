@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use arqon_admin::{Control, Error, Progress, ProgressFn, STALE_WARNING, is_stale};
 use arqon_proto::wire;
 use arqon_sdk::{Client, From};
+use strum::Display;
 
 use super::{
     Figures, VersionName,
@@ -42,10 +43,12 @@ pub struct VersionReport {
     pub figures: Figures,
 }
 
-/// How a version's live jobs compare with its SLO.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How a version's live jobs compare with its SLO. It is displayed as its name in JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+#[strum(serialize_all = "snake_case")]
 pub enum SloState {
     /// The version has no SLO.
+    #[strum(to_string = "none")]
     NoSlo,
     /// The window has none of its jobs.
     NoJobs,
@@ -60,20 +63,6 @@ pub enum SloState {
         /// Too many jobs were slow.
         latency: bool,
     },
-}
-
-impl SloState {
-    /// Its name in JSON.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::NoSlo => "none",
-            Self::NoJobs => "no_jobs",
-            Self::Met => "met",
-            Self::Unknown => "unknown",
-            Self::Violated { .. } => "violated",
-        }
-    }
 }
 
 impl VersionReport {

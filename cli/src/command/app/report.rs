@@ -44,7 +44,7 @@ pub(super) fn lines(
     } else if let [only] = diffs {
         lines.extend(only.summary.verdict.could_have_missed.clone());
     }
-    lines.push(format!("verdict: {}", judgement.decision().label()));
+    lines.push(format!("verdict: {}", judgement.decision()));
     lines.extend(judgement.open().map(|finding| format!("- {}", described(finding).replace(char::is_control, " "))));
     lines
 }
@@ -76,10 +76,10 @@ pub(super) fn unlisted_count(diffs: &[Diff]) -> u64 {
 
 fn totals(diffs: &[Diff]) -> Option<String> {
     let sum = |count: &dyn Fn(&Diff) -> u64| diffs.iter().map(count).sum::<u64>();
-    let classes = Class::ALL.map(|class| (sum(&|diff| diff.summary.counts.of(class)), class.label()));
+    let classes = Class::ALL.map(|class| (sum(&|diff| diff.summary.counts.of(class)), class.to_string()));
     let others = [
-        (sum(&|diff| diff.summary.counts.selected() - diff.summary.counts.jobs), "not evaluated"),
-        (sum(&|diff| diff.found.not_live_count as u64), "without a result of the live version"),
+        (sum(&|diff| diff.summary.counts.selected() - diff.summary.counts.jobs), "not evaluated".to_owned()),
+        (sum(&|diff| diff.found.not_live_count as u64), "without a result of the live version".to_owned()),
     ];
     let parts = Vec::from_iter(classes.into_iter().chain(others).filter(|(count, _)| *count > 0));
     let jobs = counted(parts.iter().map(|(count, _)| count).sum::<u64>(), "job");

@@ -134,8 +134,8 @@ fn document(report: &VersionReport) -> Value {
         }
         _ => Vec::new(),
     };
-    document["slo_state"] = report.slo_state().name().into();
+    document["slo_state"] = report.slo_state().to_string().into();
     document["slo_violated"] = violated.into();
-    document["final_slo_state"] = report.final_slo_state().name().into();
+    document["final_slo_state"] = report.final_slo_state().to_string().into();
     document
 }

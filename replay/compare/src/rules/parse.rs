@@ -131,7 +131,7 @@ fn within(key: &str, number: f64, min: f64, max: f64) -> Result<f64, String> {
 
 impl Rule {
     fn add(&mut self, path: String, setting: Setting) -> Result<(), String> {
-        let pattern = Pattern::parse(&path).map_err(|problem| format!("{} {path:?}: {problem}", setting.key()))?;
+        let pattern = Pattern::parse(&path).map_err(|problem| format!("{setting} {path:?}: {problem}"))?;
         self.entries.push(Entry { path, pattern, setting });
         Ok(())
     }
