@@ -31,12 +31,8 @@ pub(crate) fn excerpts_within(old: &str, new: &str, length: usize, context: usiz
         Some((at, _)) if at > 1 => at,
         _ => 0,
     };
-    [old, new].map(|text| {
-        let skip = if skipped == 0 { "" } else { "…" }.to_owned();
-        let mut excerpt = text[skipped..].chars();
-        let shown = skip + &excerpt.by_ref().take(length).collect::<String>();
-        if excerpt.next().is_some() { shown + "…" } else { shown }
-    })
+    let skip = if skipped == 0 { "" } else { "…" };
+    [old, new].map(|text| format!("{skip}{}", shortened(&text[skipped..], length)))
 }
 
 /// Keeps `length` characters, and adds an ellipsis if there were more.

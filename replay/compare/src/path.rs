@@ -106,8 +106,8 @@ enum Part {
     Any,
 }
 
-/// Selects the paths that a rule entry applies to.
-#[derive(Clone, Debug, PartialEq)]
+/// Selects the paths that a rule entry applies to. The default is `$`.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Pattern(Vec<Part>);
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -158,10 +158,6 @@ impl Pattern {
 
     pub(crate) fn is_root(&self) -> bool {
         self.0.is_empty()
-    }
-
-    pub(crate) fn root() -> Self {
-        Self(Vec::new())
     }
 
     pub(crate) fn is_outside_payload(&self) -> bool {

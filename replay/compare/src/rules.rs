@@ -2,6 +2,8 @@
 
 mod parse;
 
+use std::sync::LazyLock;
+
 use strum::Display;
 
 use crate::path::{Pattern, Step};
@@ -35,14 +37,7 @@ pub(crate) struct Rule {
 }
 
 /// The settings used when no rule matches.
-pub(crate) static NO_RULE: Rule = Rule {
-    schema: String::new(),
-    is_exact: false,
-    ignores_schema: false,
-    ignores_dtype: false,
-    ignores_shape: false,
-    entries: Vec::new(),
-};
+pub(crate) static NO_RULE: LazyLock<Rule> = LazyLock::new(Rule::default);
 
 /// One setting of a rule, and the paths it applies to.
 #[derive(Clone, Debug, PartialEq)]

@@ -85,29 +85,24 @@ impl fmt::Display for RuleWarning {
 
 /// Jobs by [`Class`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Counts {
     /// The total of all classes.
     pub jobs: u64,
     pub equal: u64,
     /// Equal jobs whose payloads differ, and in which rules or noise left no value to compare.
-    #[serde(default)]
     pub unchecked: u64,
     pub both_failed: u64,
     pub changed: u64,
     /// Changed jobs that differ only in paths whose test is inconclusive, or that cannot be judged.
-    #[serde(default)]
     pub undecided: u64,
     /// Changed jobs that break an explicit rule: `tolerance`, `cosine`, `bits` or `exact`.
-    #[serde(default)]
     pub over_limit: u64,
     /// Changed jobs with a changed, missing or extra call.
-    #[serde(default)]
     pub changed_calls: u64,
     /// Those of them whose result has not changed.
-    #[serde(default)]
     pub changed_calls_only: u64,
     /// Jobs with a recorded call that was not compared, because the new version may make it outside a replay.
-    #[serde(default)]
     pub unchecked_calls: u64,
     /// Jobs whose new run may do more than it lists: it has tested whether it has effects, or records no calls.
     #[serde(skip)]
@@ -117,16 +112,12 @@ pub struct Counts {
     pub missing: u64,
     pub only_new: u64,
     /// Jobs without an old result that failed in the new version.
-    #[serde(default)]
     pub only_new_failing: u64,
     /// Jobs that were not replayed because the filter could not be evaluated on them. They have no class.
-    #[serde(default)]
     pub skipped: u64,
     /// Jobs whose old or new result could not be read. They have no class.
-    #[serde(default)]
     pub unreadable: u64,
     /// Jobs that could not be run to their end. They have no class.
-    #[serde(default)]
     pub unjudged: u64,
 }
 
@@ -173,11 +164,6 @@ impl Counts {
             let jobs = counted(succeeded, "job");
             format!("nothing was compared in {unchecked} of {jobs}: every value is ignored by the rules or is noise")
         })
-    }
-
-    /// `count` as a fraction of all jobs, from 0 to 1.
-    pub fn rate(&self, count: u64) -> f64 {
-        if self.jobs == 0 { 0.0 } else { count as f64 / self.jobs as f64 }
     }
 }
 

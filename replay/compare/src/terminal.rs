@@ -13,7 +13,7 @@ use crate::{
 };
 
 const WIDTH: usize = 100;
-const BAR_WIDTH: usize = 72;
+const BAR_WIDTH: u64 = 72;
 const PATH_COUNT_MAX: usize = 8;
 const WORST_COUNT_MAX: usize = 5;
 const DISTRIBUTION_COUNT_MAX: usize = 3;
@@ -40,12 +40,8 @@ pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
 
 fn heading(about: &About) -> Vec<String> {
     let parts: Vec<_> = header(about).into_iter().map(|(name, value)| format!("{name} {value}")).collect();
-    let lines = if parts.join("  ").width() <= WIDTH {
-        vec![parts.join("  ")]
-    } else {
-        vec![parts[..parts.len() / 2].join("  "), parts[parts.len() / 2..].join("  ")]
-    };
-    lines.into_iter().filter(|line| !line.is_empty()).map(|line| truncate(&line, WIDTH)).collect()
+    let per_line = if parts.join("  ").width() <= WIDTH { usize::MAX } else { 2 };
+    parts.chunks(per_line).map(|line| truncate(&line.join("  "), WIDTH)).collect()
 }
 
 /// The bar character and ANSI colour of a class.
@@ -67,9 +63,11 @@ fn paint(text: &str, code: &str, colour: bool) -> String {
 
 fn classes(counts: &Counts, colour: bool) -> Vec<String> {
     let mut lines = vec![counted(counts.selected(), "job")];
-    let bar = bar(counts).map(|(class, width)| {
+    let bar = Class::ALL.map(|class| {
         let (mark, code) = style(class);
-        paint(&mark.to_string().repeat(width), code, colour)
+        // Rounded up, so that a class with any jobs is visible.
+        let width = (counts.of(class) * BAR_WIDTH).div_ceil(counts.jobs.max(1));
+        paint(&mark.to_string().repeat(width as usize), code, colour)
     });
     lines.extend((counts.jobs > 0).then(|| bar.concat()));
     for class in Class::ALL.into_iter().filter(|class| counts.of(*class) > 0) {
@@ -84,19 +82,6 @@ fn classes(counts: &Counts, colour: bool) -> Vec<String> {
         not_compared(counts).map(|(name, jobs)| format!("  {name:<14}{:>13} {:>8}", count(jobs), share(jobs, counts))),
     );
     lines
-}
-
-/// The width of each class in the bar. A class with any jobs gets at least one column.
-fn bar(counts: &Counts) -> [(Class, usize); Class::ALL.len()] {
-    let mut widths = Class::ALL.map(|class| match counts.of(class) {
-        0 => (class, 0),
-        number => (class, ((counts.rate(number) * BAR_WIDTH as f64) as usize).max(1)),
-    });
-    let taken: usize = widths.iter().map(|(_, width)| width).sum();
-    if let Some(widest) = widths.iter_mut().max_by_key(|(_, width)| *width) {
-        widest.1 = (widest.1 + BAR_WIDTH).saturating_sub(taken);
-    }
-    widths
 }
 
 fn worst(summary: &Summary, colour: bool) -> Vec<String> {

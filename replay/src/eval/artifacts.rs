@@ -127,20 +127,13 @@ impl Artifacts {
             return Ok(());
         }
         let path = self.path(name);
-        let problem = match has_digest(&path, &name.digest) {
-            Ok(true) => {
-                self.intact.insert(name.digest);
-                return Ok(());
-            }
-            Ok(false) => "does not match its SHA-256; restore it (in git, commit the set's .gitattributes, and fetch \
-                          LFS files)"
-                .to_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                "is missing; restore it, and check that .gitignore does not exclude it".to_owned()
-            }
-            Err(error) => format!("cannot be read: {error}"),
-        };
-        Err(Error::failed(format!("the artifact {} {problem}", path.display())))
+        let advice = "restore it (in git, commit the set's .gitattributes, fetch LFS files, and check .gitignore)";
+        let failed = |problem: &str| Error::failed(format!("the artifact {} {problem}; {advice}", path.display()));
+        if !has_digest(&path, &name.digest).map_err(|error| failed(&format!("is missing or unreadable: {error}")))? {
+            return Err(failed("does not match its SHA-256"));
+        }
+        self.intact.insert(name.digest);
+        Ok(())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Makes a set from a CSV or JSON Lines file of inputs and expected values.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 
 use arqon_admin::{Error, Progress, ProgressFn, read_text};
@@ -86,20 +86,11 @@ pub fn import(
 
 /// One cell that is no number turns its whole column into text. That is right for postcodes, and wrong for prices.
 fn warn_of_text_among_numbers(file: &Path, table: &[(u64, Map<String, Value>)], progress: ProgressFn<'_>) {
-    let mut number_counts = BTreeMap::<&String, usize>::new();
-    let mut first_texts = BTreeMap::new();
-    for (line, row) in table {
-        for (name, cell) in row {
-            let Some(text) = cell.as_str() else { continue };
-            if text.replace(',', "").parse::<f64>().is_ok_and(f64::is_finite) {
-                *number_counts.entry(name).or_default() += 1;
-            } else {
-                first_texts.entry(name).or_insert((line, text));
-            }
-        }
-    }
-    for (name, (line, text)) in first_texts {
-        if number_counts.get(name).is_some_and(|count| 2 * count >= table.len()) {
+    let is_number = |text: &str| text.replace(',', "").parse::<f64>().is_ok_and(f64::is_finite);
+    for name in BTreeSet::from_iter(table.iter().flat_map(|(_, row)| row.keys())) {
+        let texts = table.iter().filter_map(|(line, row)| Some((line, row.get(name)?.as_str()?)));
+        let (numbers, others): (Vec<_>, Vec<_>) = texts.partition(|(_, text)| is_number(text));
+        if let Some(&(line, text)) = others.first().filter(|_| 2 * numbers.len() >= table.len()) {
             let problem = format!("{text:?} is not a number, so the whole column {name:?} is imported as text");
             progress(Progress::Warning(line_error(file, *line, problem).to_string()));
         }

@@ -160,7 +160,7 @@ pub async fn describe(
     }
     for handover in handovers.follow(client, progress).await {
         let (of_type, version) = handover.operator.split_once('@').unwrap_or_default();
-        report(&mut reports, of_type, version).figures.add_followed(handover.state);
+        report(&mut reports, of_type, version).figures.followed.push(handover.state);
     }
     Ok(Description { versions: reports.into_values().collect(), require_approval: listed.require_approval, is_partial })
 }

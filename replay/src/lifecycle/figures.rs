@@ -20,7 +20,7 @@ pub struct Figures {
     /// Those that handed over.
     pub handover_count: u64,
     /// Of the handovers that were followed.
-    followed: Vec<PipelineState>,
+    pub(super) followed: Vec<PipelineState>,
     /// Of the jobs with a worker's result, in any order.
     latencies_us: Vec<u64>,
 }
@@ -45,10 +45,6 @@ impl Figures {
         self.failed_count += u64::from(!result.outcome.is_success());
         self.handover_count += u64::from(result.is_handover && result.outcome.is_success());
         self.latencies_us.extend(result.run_us);
-    }
-
-    pub(super) fn add_followed(&mut self, state: PipelineState) {
-        self.followed.push(state);
     }
 
     /// How the jobs ended, counting the steps that they handed over to. A cancelled step is unknown, as in a canary.

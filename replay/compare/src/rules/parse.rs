@@ -93,7 +93,7 @@ fn rule(table: RuleTable) -> Result<Rule, String> {
             DTYPE_PATH => rule.ignores_dtype = true,
             SHAPE_PATH => rule.ignores_shape = true,
             ARTIFACTS_PATH => {
-                rule.entries.push(Entry { path, pattern: Pattern::root(), setting: Setting::IgnoreArtifacts })
+                rule.entries.push(Entry { path, pattern: Pattern::default(), setting: Setting::IgnoreArtifacts })
             }
             _ => rule.add(path, Setting::Ignore)?,
         }
