@@ -128,11 +128,17 @@ pub(super) async fn delete_superseded(
 ) -> Result<(), Error> {
     let retired = app.versions.iter().map(record).filter(|it| it.phase() == AppPhase::Retired && !it.rolled_back);
     let ids: Vec<_> = retired.flat_map(|it| &it.queues).map(|it| it.replay.clone()).collect();
-    for replay in Replay::list(control, progress).await? {
-        if ids.contains(&replay.id()) {
-            Replay::change(control, &replay.spec.name, ReplayChange::Delete, progress).await?;
-            progress(Progress::Notice(format!("deleted the replay {}, whose version is retired", replay.spec.name)));
-        }
+    let replays =
+        Vec::from_iter(Replay::list(control, progress).await?.into_iter().filter(|it| ids.contains(&it.id())));
+    if let [first, others @ ..] = &replays[..] {
+        let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        progress(Progress::Notice(format!(
+            "deleting the replay {}{others}, whose version is retired",
+            first.spec.name
+        )));
+    }
+    for replay in replays {
+        Replay::change(control, &replay.spec.name, ReplayChange::Delete, progress).await?;
     }
     Ok(())
 }

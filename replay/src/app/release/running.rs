@@ -1,5 +1,6 @@
 //! Runs the replays of a release. It continues those of an earlier run, and deletes those that no release needs.
 
+use std::convert::Infallible;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arqon_admin::{Control, Error, Progress, counted};
@@ -13,8 +14,9 @@ use crate::app::status::{has_workers, record};
 use crate::pipeline::{Plan, submit, unplanned_queues};
 use crate::{Replay, until_done};
 
-/// Each may run two versions of a shared step, and a queue has at most `RUNNING_REPLAY_COUNT_MAX` replays.
-const CONCURRENT_COUNT: usize = 3;
+const CONCURRENT_COUNT: usize = 12;
+/// If more replays share a step: each may run two versions of it, and a queue has at most `RUNNING_REPLAY_COUNT_MAX`.
+const SHARING_COUNT_MAX: usize = 3;
 
 /// The replays of the app's releases, oldest first.
 type Known = Vec<(Replay, Plan)>;
@@ -32,8 +34,17 @@ impl Release<'_> {
             }
         }
         let known = Mutex::new(known);
-        let runs = Vec::from_iter(plans.into_iter().map(|plan| Box::pin(self.run_plan(control.clone(), plan, &known))));
-        let mut done: Vec<Replay> = stream::iter(runs).buffer_unordered(CONCURRENT_COUNT).try_collect().await?;
+        let is_shared = |topic: &String| plans.iter().filter_map(|it| it.runs_on(topic)).count() > SHARING_COUNT_MAX;
+        let count = if plans.iter().flat_map(|it| it.steps.keys()).any(is_shared) {
+            SHARING_COUNT_MAX
+        } else {
+            CONCURRENT_COUNT
+        };
+        let runs = Vec::from_iter(plans.iter().map(|it| Box::pin(self.run_plan(control.clone(), it.clone(), &known))));
+        let mut done: Vec<Replay> = tokio::select! {
+            done = stream::iter(runs).buffer_unordered(count).try_collect() => done?,
+            never = self.report_progress(&mut control, &plans) => match never {},
+        };
         done.sort_by(|one, other| one.spec.source.cmp(&other.spec.source));
         Ok(done)
     }
@@ -84,7 +95,7 @@ impl Release<'_> {
             let replay;
             // The lock keeps two starts from getting the same name.
             (replay, plan) = self.find_or_start(&mut control, plan, &mut *known.lock().await).await?;
-            let replay = self.wait(&mut control, replay, &plan).await?;
+            let replay = until_done(self.connect, &[replay], self.progress).await?.remove(0);
             let unplanned = unplanned_queues(&self.candidate.client, &replay).await?;
             if unplanned.is_empty() {
                 return Ok(replay);
@@ -119,24 +130,17 @@ impl Release<'_> {
         }
     }
 
-    async fn wait(&self, control: &mut Control, replay: Replay, plan: &Plan) -> Result<Replay, Error> {
-        let name = &replay.spec.name;
-        let jobs = counted(plan.shape.job_count, "job");
-        let state = if replay.has_ended() { "has already replayed" } else { "replays" };
-        self.notify(format!("{name} {state} {jobs} of {}", plan.shape.source));
-        let report = async {
-            loop {
-                sleep(NOTICE_INTERVAL).await;
-                if let Ok(now) = Replay::describe(control, name).await {
-                    self.notify(format!("{name}: {} of {jobs} done", now.completion().0));
-                }
+    /// One line for all replays, however many tasks the app has.
+    async fn report_progress(&self, control: &mut Control, plans: &[Plan]) -> Infallible {
+        let jobs = counted(plans.iter().map(|plan| plan.shape.job_count).sum::<u64>(), "job");
+        loop {
+            if let Ok(known) = self.list(control).await {
+                let replay_of = |wanted| known.iter().rfind(|(_, plan)| self.covers(plan, wanted));
+                let count: u64 = plans.iter().filter_map(replay_of).map(|(replay, _)| replay.completion().0).sum();
+                self.notify(format!("waiting for the replay: {count} of {jobs} done"));
             }
-        };
-        let mut done = tokio::select! {
-            done = until_done(self.connect, std::slice::from_ref(&replay), self.progress) => done?,
-            never = report => never,
-        };
-        Ok(done.pop().unwrap_or(replay))
+            sleep(NOTICE_INTERVAL).await;
+        }
     }
 
     fn notify(&self, text: String) {

@@ -218,7 +218,7 @@ def test_a_replay_names_the_replays_of_retired_versions_that_it_deletes(team):
         team.deploy(version, {"task": same})
         command = [team.local.program, "app", "replay", f"{team.name}@{version}", "--json"]
         done = subprocess.run(command, env=team.local.environment, capture_output=True, text=True, check=True)
-        return json.loads(done.stdout)["replays"][0]["name"], re.findall("deleted the replay (.+),", done.stderr)
+        return json.loads(done.stdout)["replays"][0]["name"], re.findall("deleting the replay (.+),", done.stderr)
 
     team.deploy("1", {"task": same})
     team.run("promote", "1")
