@@ -44,6 +44,8 @@ pub(crate) struct CandidateQueue {
     pub not_run: Option<NotRun>,
     /// The app has a live version, which lacks the task or says that it is not `replay_safe`.
     pub is_new: bool,
+    /// Its task is `replay_safe` in the live version, and not in this one.
+    pub is_newly_unsafe: bool,
     /// An earlier version has results to compare with.
     pub has_results: bool,
 }
@@ -75,9 +77,14 @@ impl Candidate {
                     && !candidate.is_unsafe(&live.version, &queue.topic)
             };
             let is_new = live.is_some_and(|live| !was_safe(live));
+            let is_unsafe = candidate.is_unsafe(version, &queue.topic);
+            let was_declared =
+                |live: &AppVersion| safety::undeclared(candidate.workers(&live.version, &queue.topic)).is_empty();
+            let is_newly_unsafe = is_unsafe && !is_new && live.is_some_and(was_declared);
             candidate.queues.push(CandidateQueue {
                 is_live: is_live_on(app, &queue.topic),
-                not_run: candidate.is_unsafe(version, &queue.topic).then_some(NotRun::NotReplaySafe),
+                not_run: is_unsafe.then_some(NotRun::NotReplaySafe),
+                is_newly_unsafe,
                 is_new,
                 topic: queue.topic,
                 operator_type: queue.operator_type,

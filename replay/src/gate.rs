@@ -148,6 +148,7 @@ fn evidence_count(candidate: &Candidate, topic: &str, options: &PromoteOptions) 
 fn lack_of_jobs(queue: &CandidateQueue, count: u64, options: &PromoteOptions) -> Option<Finding> {
     let required = options.check_of(&queue.topic).min_jobs.unwrap_or(1);
     let (kind, what, message) = match count {
+        0 if queue.is_newly_unsafe => (ReasonKind::NothingCompared, UNTESTED, "it is no longer replay_safe".to_owned()),
         0 if queue.not_run.is_some() => return None,
         0 if queue.is_new => {
             let message = "it is new, renamed or newly replay_safe, and no replayed job has succeeded on it";

@@ -331,9 +331,9 @@ impl<'a> Tally<'a> {
             );
             summary.verdict.add(ReasonKind::UntestedGroups, reason);
         }
-        if outage_count > summary.counts.both_succeeded() {
-            let reason =
-                "most jobs that had succeeded now fail on the live version too; remove the cause, and replay again";
+        // A few may have lost their data for good.
+        if 9 * outage_count > summary.counts.both_succeeded() {
+            let reason = "over 10% of the jobs that had succeeded now fail on the live version too; remove the cause";
             summary.verdict.add(ReasonKind::Outage, reason);
         }
         if 2 * summary.noise.failing_once > summary.noise.jobs {

@@ -49,7 +49,7 @@ impl Release<'_> {
         Ok(done)
     }
 
-    async fn list(&self, control: &mut Control) -> Result<Known, Error> {
+    pub(super) async fn list(&self, control: &mut Control) -> Result<Known, Error> {
         let is_own =
             |plan: &Plan| !plan.workers.is_empty() && plan.app.split('@').next() == Some(&self.candidate.app.name);
         let replays = Replay::list(control, self.progress).await?.into_iter();

@@ -99,7 +99,16 @@ impl Release<'_> {
         let size = sample.unwrap_or(ReleaseSettings::sample_default(*baseline)) as usize;
         // A queue with a check of its own gets a replay even if its jobs are steps.
         let checked = Vec::from_iter(promotion.queue_checks.keys().cloned());
-        let picker = Box::pin(Picker::pick(self.candidate.client.clone(), &own, &checked, size, &is_relevant)).await?;
+        let mut picker =
+            Box::pin(Picker::pick(self.candidate.client.clone(), &own, &checked, size, &is_relevant)).await?;
+        // A refusal must not end because the jobs that have failed are no longer sampled.
+        if self.candidate.last_verdict.is_refusal() {
+            let mut earlier = self.list(&mut self.connect.control().await?).await?;
+            earlier.retain(|(replay, _)| replay.spec.version == self.candidate.version);
+            for selection in Vec::from_iter(earlier.into_iter().filter_map(|(_, plan)| plan.selection)) {
+                Box::pin(picker.add_earlier(&selection)).await?;
+            }
+        }
         let reached = BTreeSet::from_iter(picker.picked.values().flat_map(|picked| picked.queues.iter().cloned()));
         for queue in &mut self.candidate.queues {
             queue.not_run.clone_from(&own[&queue.topic].not_run);

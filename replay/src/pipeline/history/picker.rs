@@ -80,6 +80,18 @@ impl<'a> Picker<'a> {
         Ok(picker)
     }
 
+    /// Adds the cases of an earlier sample that are still retained.
+    pub(crate) async fn add_earlier(&mut self, Selection { source, picked, .. }: &Selection) -> Result<(), Error> {
+        for (partition, first, end) in ranges(picked) {
+            for offset in first..end {
+                if let Some(event) = self.first_run(source, Job { partition, offset }).await? {
+                    self.add(&event).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The cases that start at `source`.
     pub(crate) fn selection(&self, source: &str) -> (Selection, u64) {
         let jobs = Vec::from_iter(self.picked[source].jobs.iter().copied());

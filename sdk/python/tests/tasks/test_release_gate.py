@@ -102,6 +102,18 @@ def test_a_hotfix_runs_no_replay_and_needs_an_override_after_a_refusal(desk):
     assert desk.arqon(*command[1:], "--wait=0s")[0] == 0
 
 
+def test_a_task_that_is_no_longer_replay_safe_is_untested(desk):
+    def define(app):
+        app.task(name=f"{desk.name}-answer")(lambda n: n)
+        app.task(name=f"{desk.name}-other", replay_safe=False)(lambda: 1)
+
+    go_live(desk, lambda n: n, other=lambda: 0)
+    desk.start("2", define, replay_safe=True)
+    code, document = desk.release("2")
+    assert (code, open_names(desk, document)) == (1, ["other:untested"])
+    assert follow(desk, document)[0] == 0
+
+
 def test_an_undo_ends_an_override(desk):
     go_live(desk, lambda n: n)
     start(desk, "2", answer=lambda n: -1)

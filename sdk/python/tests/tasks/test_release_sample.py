@@ -194,3 +194,13 @@ def test_commands_that_are_replay_safe_accept_replays_by_default(desk):
     assert release("2", "cat")[0] == 0
     code, document = release("3", "tr 1 2")
     assert (code, counts(document)["changed"]) == (3, 1)
+
+
+def test_the_jobs_on_which_a_version_was_refused_stay_in_its_sample(desk):
+    task = go_live(desk, lambda n: n, [0, 1, 2, -1])
+    start(desk, "2", abs)
+    desk.write_file("sample = 4")
+    assert desk.release("2")[0] == 3
+    task.map(range(60), progress=False).results()
+    code, document = desk.release("2", "--retry")
+    assert (code, counts(document)["changed"]) == (3, 1)
