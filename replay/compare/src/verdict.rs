@@ -95,7 +95,7 @@ pub enum ReasonKind {
     Condition,
     /// Results differ where the old version does not reproduce its own.
     BaselineNeeded,
-    /// Most jobs that had succeeded now fail on the old version too.
+    /// Jobs that had succeeded now fail on the old version too.
     Outage,
 }
 

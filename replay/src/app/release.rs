@@ -152,7 +152,10 @@ impl<'a> Release<'a> {
     /// Runs the checks that need no replay.
     async fn check(&self) -> Result<(), Stop> {
         let Candidate { app, version, .. } = &self.candidate;
-        if !self.settings.retry {
+        // The cluster decides whether an override or a hotfix gets past a refusal.
+        let PromoteOptions { overrides, hotfix, .. } = &self.settings.promotion;
+        let is_exception = self.candidate.last_verdict.is_refusal() && (overrides.is_some() || hotfix.is_some());
+        if !self.settings.retry && !is_exception {
             self.require_current(app)?;
         }
         if let Some(other) = version_in(app, AppPhase::Canary).filter(|it| it.version != *version) {
@@ -192,7 +195,9 @@ impl<'a> Release<'a> {
             _ if options.hotfix.is_some() => None,
             Some(running) => Some(CanaryOptions { share: f64::from(running.share) / 1e6, ..CanaryOptions::default() }),
             None if !self.is_upgrade() => None,
-            None => options.canary.map(|canary| CanaryOptions { retry: self.settings.retry, ..canary }),
+            None => options
+                .canary
+                .map(|canary| CanaryOptions { retry: self.settings.retry || options.overrides.is_some(), ..canary }),
         };
         PromoteOptions { drain: options.drain.filter(|_| canary.is_none()), canary, ..options }
     }

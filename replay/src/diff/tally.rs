@@ -301,7 +301,10 @@ impl<'a> Tally<'a> {
         // If a quarter of the jobs are intact successes of the live version, the earlier ones only have outdated inputs.
         let [earlier, live] = self.outage_counts;
         let outage_count = live + if 3 * self.intact_count >= earlier { 0 } else { earlier };
-        self.warn(outage_count as usize, "had succeeded, but failed in both versions now, and did not count");
+        self.warn(
+            (earlier + live - outage_count) as usize,
+            "had succeeded on earlier versions, and now failed in both",
+        );
         if self.options.score.is_none() {
             self.warn(self.found.labelled_count, "had expected values, which only a score uses; pass --score");
         }
@@ -331,9 +334,9 @@ impl<'a> Tally<'a> {
             );
             summary.verdict.add(ReasonKind::UntestedGroups, reason);
         }
-        // A few may have lost their data for good.
-        if 9 * outage_count > summary.counts.both_succeeded() {
-            let reason = "over 10% of the jobs that had succeeded now fail on the live version too; remove the cause";
+        if outage_count > 0 {
+            let jobs = counted(outage_count, "job");
+            let reason = format!("{jobs} had succeeded, and now failed on the live version too; remove the cause");
             summary.verdict.add(ReasonKind::Outage, reason);
         }
         if 2 * summary.noise.failing_once > summary.noise.jobs {

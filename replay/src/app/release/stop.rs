@@ -89,9 +89,18 @@ impl Release<'_> {
         }
         let remedy = match decision {
             Decision::Pass => "start the missing workers".to_owned(),
+            Decision::Fail if judgement.open().any(|finding| finding.kind == ReasonKind::NewlyFailing) => {
+                format!("release a corrected version, or repair its environment and run `{}`", self.retry_command())
+            }
             Decision::Fail => "release a corrected version".to_owned(),
             _ if judgement.open().any(|finding| finding.kind == ReasonKind::BaselineNeeded) => {
                 format!("set `baseline = true` in {file} and run the release again")
+            }
+            _ if self.candidate.compared.iter().any(|diff| diff.found.not_live_count > 0) => {
+                format!(
+                    "if the live version has no workers that accept replays, start some, and run `{}`",
+                    self.retry_command()
+                )
             }
             Decision::Inconclusive => format!("remove the cause and run `{}`", self.retry_command()),
         };

@@ -120,9 +120,9 @@ def test_jobs_that_fail_on_both_versions_during_an_outage_are_no_evidence(desk, 
     for version in successors:
         desk.deploy(define, version)
         assert desk.release(version)[0] == 0
-    down.update(range(2))
+    down.add(0)
     report = desk.refused(define)
-    assert (report["summary"]["counts"]["both_failed"], list(report["reasons"])) == (2, ["outage"])
+    assert (report["summary"]["counts"]["both_failed"], list(report["reasons"])) == (1, ["outage"])
 
 
 def test_jobs_with_outdated_inputs_are_no_outage(desk):

@@ -123,7 +123,9 @@ def test_an_undo_ends_an_override(desk):
     assert f"{name} is undone" in desk.local.run("app", "undo", desk.name)
     code, _, errors = desk.arqon("app", "promote", name, f"--without-replay={desk.name}-answer.jobs")
     assert (code, f"{name} was refused" in errors) == (1, True), errors
-    assert desk.release("2", "--retry", "--hotfix=outage")[0] == 3
+    assert desk.release("2", "--hotfix=outage")[1]["next"].endswith(f"--override {name}`")
+    assert desk.release("2", f"--override={name}")[0] == 0
+    desk.local.run("app", "undo", desk.name)
     assert desk.release("2", "--retry", f"--accept={desk.name}-answer:result")[0] == 0
 
 
