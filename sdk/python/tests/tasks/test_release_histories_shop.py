@@ -227,4 +227,4 @@ HISTORY = [
 @pytest.mark.full
 def test_only_the_regressions_of_a_shops_models_are_kept_from_going_live(local_bus, tmp_path):
     with ExitStack() as stack:
-        Team(Deployment(local_bus, "shop", tmp_path, stack), FeatureStorebefore=Shop()).follow(HISTORY)
+        Team(Deployment(local_bus, "shop", tmp_path, stack), FeatureStore(), Shop()).follow(HISTORY)
