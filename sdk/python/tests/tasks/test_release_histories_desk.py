@@ -239,4 +239,4 @@ HISTORY = [
 @pytest.mark.full
 def test_only_the_regressions_of_a_refund_desk_are_kept_from_going_live(local_bus, tmp_path):
     with ExitStack() as stack:
-        Team(Deployment(local_bus, "desk", tmp_path, stack), Suppliersbefore=Desk()).follow(HISTORY)
+        Team(Deployment(local_bus, "desk", tmp_path, stack), Suppliers(), Desk()).follow(HISTORY)
