@@ -13,7 +13,7 @@ use super::{
 };
 
 const COMMAND_COUNT: usize = 400;
-const KIND_COUNT_MIN: usize = 33;
+const KIND_COUNT_MIN: usize = 34;
 const TOPICS: &[&str] = &["a.jobs", "a.jobs", "b.jobs", "a", "b", "a.results", "a.jobs.dead", "system.groups", "a..b"];
 
 /// Values that mostly fit `state`, and now and then one at a limit.
@@ -23,6 +23,8 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         ("ReplaySpec", "pipeline" | "parent") if !random.one_in(8) => Value::Absent,
         // Nodes take these from a backup; no client chooses them.
         ("TopicRestore", "topics" | "partitions") => Value::Absent,
+        // An enum. Every other `source` is a topic.
+        ("VersionVerdict", "source") => return None,
         (_, "tenant") if random.one_in(20) => random.text(&["other", "system", "a/b"]),
         (_, "tenant") => random.text(&["acme"]),
         ("TopicConfig" | "DeleteTopicCommand" | "AlterTopicCommand", "name")
