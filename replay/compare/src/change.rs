@@ -47,6 +47,7 @@ pub enum Subject {
     /// The keys of an object were a ranking, and are no longer.
     Order {
         path: String,
+        was_descending: bool,
     },
 }
 
@@ -74,7 +75,10 @@ impl fmt::Display for Subject {
         match self {
             Self::Result { path } if path == "$" => write!(formatter, "have a different result"),
             Self::Result { path } => write!(formatter, "have a different result at `{path}`"),
-            Self::Order { path } => write!(formatter, "have the keys of `{path}` in another order"),
+            Self::Order { path, was_descending } => {
+                let direction = if *was_descending { "descending" } else { "ascending" };
+                write!(formatter, "have the keys of `{path}` in another order: they were sorted by {direction} value")
+            }
             Self::MissingCall { target } => write!(formatter, "would have left out a call to `{target}`"),
             Self::ExtraCall { target } => write!(formatter, "would have made an extra call to `{target}`"),
             Self::Argument { target, path } => {

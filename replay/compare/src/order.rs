@@ -112,7 +112,7 @@ impl Rankings {
                 ["descending", "ascending"][direction],
                 counted(jobs, "job")
             );
-            let subject = Subject::Order { path: path.clone() };
+            let subject = Subject::Order { path: path.clone(), was_descending: direction == 0 };
             Some((Change { subject, jobs, is_certain: true, is_over_limit: false, needs_baseline: false }, message))
         })
     }

@@ -120,7 +120,7 @@ impl Compared<'_> {
         let below = |start: &str, path: &str| if path == "$" { start.to_owned() } else { format!("{start}.{path}") };
         let what = match &change.subject {
             Subject::Result { path } => below("result", path),
-            Subject::Order { path } => below("order", path),
+            Subject::Order { path, .. } => below("order", path),
             Subject::Argument { target, path } => below(&format!("call.{target}"), path),
             Subject::MissingCall { target } => format!("call.{target}.(missing)"),
             Subject::ExtraCall { target } => format!("call.{target}.(extra)"),

@@ -45,6 +45,16 @@ fn a_ranking_with_constant_keys_must_keep_its_order_but_a_record_need_not() {
 }
 
 #[test]
+fn a_lost_ranking_says_how_it_was_sorted() {
+    let [ascending, descending] = [r#"{"a":1,"b":2,"c":3}"#, r#"{"c":3,"b":2,"a":1}"#];
+    for (old, new, direction) in [(ascending, descending, "ascending"), (descending, ascending, "descending")] {
+        let summary = compared("", &vec![(Some(succeeded(old)), Some(succeeded(new)), None); 20]);
+        let message = summary.changes[0].subject.to_string();
+        assert!(message.ends_with(&format!("they were sorted by {direction} value")), "{message}");
+    }
+}
+
+#[test]
 fn a_rerun_is_the_reference_unless_only_it_fails_or_the_new_version_repeats_the_record() {
     use ReasonKind::{BaselineNeeded, Changed, NewlyFailing, NothingCompared};
     let outcome = |text: &str| if text.is_empty() { failed("down") } else { succeeded(text) };
