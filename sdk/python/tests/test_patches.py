@@ -19,11 +19,16 @@ def functions():
         found |= {(kind.__name__, name): value for name, value in vars(kind).items() if callable(value)}
     return found | {("signal", it.name): signal.getsignal(it) for it in (signal.SIGINT, signal.SIGTERM)}
 
+def is_ours(value):
+    if hasattr(value, "__code__"):
+        return value.__code__.co_filename.startswith(sys.modules["arqonbus"].__path__[0] + os.sep)
+    return "arqonbus" in str(value)
+
 def report():
     now = functions()
-    # Some modules replace their own functions on first use.
+    # Some modules replace their own functions on first use, and typing_extensions patches typing.
     changed = [key for key, value in before.items() if now.get(key) is not value]
-    ours = [key for key in changed if "arqonbus" in str(getattr(now.get(key), "__code__", now.get(key)))]
+    ours = [key for key in changed if is_ours(now.get(key))]
     print(json.dumps(sorted(".".join(key) for key in ours)))
 
 before = functions()
