@@ -178,17 +178,23 @@ export function Replays(): JSX.Element {
                 <Table
                   label="Promotions"
                   rows={promotions.toReversed()}
-                  rowKey={(row) => row.replay + row.time_ms}
+                  rowKey={(row) => `${row.topic} ${row.operator_type}@${row.version} ${row.time_ms}`}
                   columns={[
                     { title: "Queue", cell: ({ topic }) => <a href={topicLink(topic)}>{topic}</a> },
                     {
                       title: "Change",
                       kind: "fill",
-                      cell: (row) => `${row.operator_type}@${row.version} replaced version ${row.retires.join(", ")}`,
+                      cell: ({ operator_type, version, retires }) =>
+                        `${operator_type}@${version} ${retires.length > 0 ? `replaced version ${retires.join(", ")}` : "went live"}`,
                     },
                     {
                       title: "Evidence",
-                      cell: ({ replay }) => <a href={link(`replays/${replay.replace(/@\d+$/, "")}`)}>{replay}</a>,
+                      cell: ({ replay }) =>
+                        replay ? (
+                          <a href={link(`replays/${replay.replace(/@\d+$/, "")}`)}>{replay}</a>
+                        ) : (
+                          <span class="muted">No replay</span>
+                        ),
                     },
                     { title: "Promoted", cell: (row) => <Ago ms={row.time_ms} /> },
                   ]}
