@@ -59,6 +59,7 @@ fn disks_that_ignore_syncs_are_detected() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn nothing_is_lost_when_all_clocks_are_wrong() {
     let report = run(3, &["--faults", "ClockOfAll,BootClock", "--nodes=3", "--length=15s"]);
     assert!(report.faults.contains_key("ClockOfAll") && report.faults.contains_key("BootClock"), "{report:?}");
@@ -66,6 +67,7 @@ fn nothing_is_lost_when_all_clocks_are_wrong() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn every_available_group_survives_an_approved_stop() {
     let output = simulator().args(["may-stop", "--rounds=5"]).output().unwrap();
     let report: MayStopReport = serde_json::from_slice(&output.stdout).unwrap();
@@ -93,6 +95,7 @@ fn clients_continue_soon_after_a_node_freezes_dies_or_stops() {
 
 /// The seed selects the link.
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn a_cut_link_causes_a_short_stall_and_no_election() {
     for (scenario, seed) in [("link", 0), ("link-back", 1)] {
         let report = failover(scenario, 3, seed);
@@ -102,6 +105,7 @@ fn a_cut_link_causes_a_short_stall_and_no_election() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn changed_settings_take_effect_during_partitions() {
     let report = run(14, &["--settings", "--nodes=3", "--length=15s", "--faults", "Partition,OneWay"]);
     assert!(report.features.contains(&"settings".to_owned()) && !report.faults.is_empty(), "{report:?}");
@@ -109,6 +113,7 @@ fn changed_settings_take_effect_during_partitions() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn clients_leave_a_leader_that_reaches_most_nodes_but_not_its_followers() {
     assert_failover_within(2_500, "cut", 5, 1);
 }
@@ -128,6 +133,7 @@ fn slow_links_and_stalls_cause_no_election() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn a_cluster_grows_and_shrinks_under_load() {
     let report = run(15, &["--faults", "Members", "--length=20s"]);
     assert!(report.faults.get("Members").is_some_and(|count| *count >= 2), "{report:?}");
@@ -174,6 +180,7 @@ fn an_emergency_stop_silences_the_rig_within_a_second_while_nodes_crash() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn archived_events_survive_faults_of_nodes_and_store() {
     let arguments = ["--archive", "--store-faults=5", "--faults", "Kill,Partition", "--length=12s"];
     let report = run(17, &arguments);
@@ -183,6 +190,7 @@ fn archived_events_survive_faults_of_nodes_and_store() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn a_cluster_that_is_destroyed_under_load_is_restored() {
     let report = run(18, &["--restore", "--faults", "Kill"]);
     assert!(report.remote_count > 0 && report.completed_count > 0, "{report:?}");
@@ -219,6 +227,7 @@ fn pipelines_end_as_one_across_crashes_and_a_restore() {
 /// Clients do not notice a replica that fails to open, because the others keep serving. The readiness check at the end
 /// of a run catches it.
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn replicas_recover_from_zeroed_old_entries() {
     let report = run(22, &["--faults", "Hole", "--length=20s"]);
     assert!(report.faults.get("Hole").is_some_and(|count| *count >= 2), "{report:?}");
