@@ -81,6 +81,7 @@ def test_a_restored_pipeline_finishes_on_its_draining_version(stack, tmp_path):
     assert "pipelines have ended" in status_when(restored, "1", lambda it: it["phase"] == "retired")["reason"]
 
 
+@pytest.mark.full
 def test_a_withdrawn_approval_of_one_task_ends_the_drain_of_all(stack, cluster_data, tmp_path):
     config = cluster_data / "node-1.toml"
     config.write_text(config.read_text().replace("[auth]\n", "[auth]\nrequire_approval = true\n"))

@@ -33,6 +33,7 @@ def test_concurrency_limits_all_tasks_and_processes(lab):
     assert max(sum(start <= call[0] < end for start, end, *_ in calls) for call in calls) <= 2
 
 
+@pytest.mark.full
 def test_two_versions_share_the_devices_of_a_pool(lab):
     flags = "--offer=gpu=2", f"--pool={lab.home}/pool", "--replays=also", "--label=large"
     lab.start(*flags, "--processes=2")
@@ -47,6 +48,7 @@ def test_two_versions_share_the_devices_of_a_pool(lab):
     assert {call[2] for call in calls} == {0, 1}
 
 
+@pytest.mark.full
 def test_a_busy_worker_leaves_jobs_to_others_and_says_what_they_wait_for(lab):
     lab.start("--offer=gpu=1", "--admin-listen=127.0.0.1:0")
     lab.occupy("first")

@@ -40,7 +40,7 @@ def socket_count(pid):
 
 
 @pytest.mark.parametrize("task_count", [30, pytest.param(200, marks=pytest.mark.full)])
-@pytest.mark.parametrize("flags", [(), ("--concurrency=4",)])
+@pytest.mark.parametrize("flags", [(), pytest.param(("--concurrency=4",), marks=pytest.mark.full)])
 def test_threads_and_sockets_do_not_grow_with_the_tasks(worker_command, bus, topic, tmp_path, task_count, flags):
     (tmp_path / "tasks.py").write_text(MANY_TASKS)
     queues = [bus.create_topic(f"t{number}-{topic}.jobs").name for number in range(task_count)]

@@ -97,6 +97,7 @@ assert tasks.activate.job("activate.jobs/0/0").result(120) == 1
 """
 
 
+@pytest.mark.full
 def test_django_tasks_reconnect_after_postgresql_restarts(postgres, python, worker_command, bus, tmp_path):
     def run_jobs():
         jobs = [bus.submit("activate.jobs", {"user_id": 1}) for _ in range(12)]
@@ -164,6 +165,7 @@ from sentry_app import app
 """
 
 
+@pytest.mark.full
 def test_sentry_gets_the_final_failure_and_a_span_for_each_attempt(worker_command, bus, tmp_path):
     (tmp_path / "recorded.py").write_text(RECORDED)
     worker = worker_command("recorded", SENTRY_DSN="")

@@ -162,12 +162,18 @@ def in_a_pool(mail, n):
 @pytest.mark.parametrize(
     ("order", "expected"),
     [
-        (submit, "pass"),
-        (guarded, "has begun to test has_effects"),
+        pytest.param(submit, "pass", marks=pytest.mark.full),
+        pytest.param(guarded, "has begun to test has_effects", marks=pytest.mark.full),
         (in_a_pool, "pass"),
         (lambda mail, n: n, "would have left out a call"),
-        (lambda mail, n: submit(mail.options(job_id="same"), n), "another option `job_id`"),
-        (lambda mail, n: mail.submit(f"user{n}").result(TIMEOUT) or n, "waits for a job that it submits"),
+        pytest.param(
+            lambda mail, n: submit(mail.options(job_id="same"), n), "another option `job_id`", marks=pytest.mark.full
+        ),
+        pytest.param(
+            lambda mail, n: mail.submit(f"user{n}").result(TIMEOUT) or n,
+            "waits for a job that it submits",
+            marks=pytest.mark.full,
+        ),
     ],
 )
 def test_side_calls_are_compared_in_a_single_queue_and_in_a_saved_set(shop, order, expected):

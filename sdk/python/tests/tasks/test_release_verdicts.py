@@ -9,6 +9,15 @@ from .changed_apps import SCENARIOS, effects, under_test
 from .releasing import TIMEOUT, Deployment, wait_until
 
 CHANGES = [(name, change) for name, it in SCENARIOS.items() for change in [*it.harmful, *it.harmless]]
+# The default run has one harmful and one harmless change of each app.
+DEFAULT_CHANGES = {
+    "wrong recipient for a few",
+    "added validation step",
+    "reversed embedding",
+    "owners notified in another order",
+    "ranking reversed",
+    "another random generator",
+}
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +43,10 @@ def deploy(local_bus, tmp_path_factory):
         yield deployed
 
 
-@pytest.mark.parametrize(("name", "change"), CHANGES)
+@pytest.mark.parametrize(
+    ("name", "change"),
+    [pytest.param(name, it, marks=() if it in DEFAULT_CHANGES else pytest.mark.full) for name, it in CHANGES],
+)
 def test_a_change_is_released_only_if_it_is_harmless(deploy, name, change):
     live = deploy(name)
     scenario = SCENARIOS[live.name]
