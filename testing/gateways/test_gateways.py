@@ -1,6 +1,6 @@
 """Crosses every kind of gateway (gateways.py) with every case (cases.py), with and without a standby.
 
-`pytest testing/gateways -k "sighup and grpc"` selects cells, of which ARQON_TEST_FULL=1 has twice as many.
+`pytest testing/gateways -k "sighup and grpc"` selects cells, of which ARQON_TEST_FULL=1 has four times as many.
 `arqon-test-gateway` must be beside the `arqon` binary.
 """
 
@@ -17,13 +17,13 @@ from gateways import KINDS
 from steps import Bench, PulseEndedEarly
 
 CONCURRENT_CASE_COUNT = 3
-# The default run alternates between the two setups, so that each case and each kind has both.
+# The default run has every fourth cell, so that each case and each kind has both setups.
 CELLS = [
     (case, kind, setup)
     for row, case in enumerate(CASES)
     for column, kind in enumerate(KINDS)
-    for parity, setup in enumerate(["alone", "standby"])
-    if os.environ.get("ARQON_TEST_FULL") or (row + column) % 2 == parity
+    for offset, setup in [(0, "alone"), (2, "standby")]
+    if os.environ.get("ARQON_TEST_FULL") or (row + column) % 4 == offset
 ]
 
 

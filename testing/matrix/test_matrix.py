@@ -1,7 +1,8 @@
 """Crosses every kind of job (kinds.py) with every path that a job can take (paths.py), on real clusters.
 Compacted topics and large records have paths of their own (compacted.py, large_records.py).
 
-`pytest testing/matrix -k canary` runs one path. ARQON_WRITE_DOCS=1 rewrites the page of refused combinations.
+`pytest testing/matrix -k canary` runs one path, and ARQON_TEST_FULL=1 all its cells. ARQON_WRITE_DOCS=1 rewrites the page
+of refused combinations.
 """
 
 import json
@@ -120,6 +121,13 @@ REASONS = {
 COLUMNS = [line.lstrip(" |") for line in MATRIX.splitlines() if line.startswith(" ")]
 ROWS = [line.split("  ", 1) for line in MATRIX.splitlines() if line[:1].isalpha()]
 CELLS = {(path, kind): mark for path, marks in ROWS for kind, mark in zip(COLUMNS, marks.split(), strict=True)}
+# A kind that needs a queue of its own takes each path separately. The default run has only these paths, and its refusals.
+DEFAULT_PATHS = {"Python operator", "Python task", "retry"}
+SELECTED_CELLS = [
+    (path, kind)
+    for (path, kind), mark in CELLS.items()
+    if os.environ.get("ARQON_TEST_FULL") or KINDS[kind].queue == "plain" or path in DEFAULT_PATHS or mark != "+"
+]
 
 
 @pytest.fixture(scope="module")
@@ -150,7 +158,7 @@ def runs(request, tmp_path_factory):
         return {key: pool.submit(follow, *key, tmp_path_factory.mktemp("run")) for key in selected}
 
 
-@pytest.mark.parametrize(("path", "kind"), CELLS)
+@pytest.mark.parametrize(("path", "kind"), SELECTED_CELLS)
 def test_cell(runs, path, kind):
     error, mark = runs[path, KINDS[kind].queue].result()[kind], CELLS[path, kind]
     if mark != "+":
