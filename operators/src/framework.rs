@@ -18,6 +18,7 @@ pub(crate) use arqon_sdk::executor::outcome_of;
 pub use arqon_sdk::executor::{Backoff, failed_result, job_id};
 use batch::BatchHandler;
 pub use batch::{BatchJob, BatchOperator, BatchResults, Batching};
+pub use call::current_steps;
 pub use metrics::{JobEnd, Metrics};
 pub use operator::{AttemptError, JobError, Operator, replay_refusal, result_id};
 pub use options::{DRAIN_MAX, PARALLELISM_MAX, RunOptions, check_registration};

@@ -33,7 +33,8 @@ pub use error::{ConfigError, Error};
 pub use framework::{
     AttemptError, Backoff, BatchJob, BatchOperator, BatchResults, Batching, DRAIN_MAX, HEARTBEAT_SCHEMA, JobEnd,
     JobError, JobReporter, Metrics, Operator, PARALLELISM_MAX, REGISTRATION_SCHEMA, Rig, RigJob, RunOptions,
-    check_registration, failed_result, is_repeatable, job_id, replay_refusal, result_id, run, run_batches, run_rig,
+    check_registration, current_steps, failed_result, is_repeatable, job_id, replay_refusal, result_id, run,
+    run_batches, run_rig,
 };
 pub use grpc::{GrpcMethod, GrpcPayload, GrpcShim, GrpcShimConfig, run_grpc};
 pub use http::{HttpShim, HttpShimConfig, run_http};

@@ -98,5 +98,6 @@ features! {
     20  EdgeJobIds         "An edge partitions jobs without a key by their id, and skips the references of handovers."
     20  RigSafeguards      "A new exclusive queue requires silence and idempotence."
     20  Verdicts           "The last verdict on each version, which the promotion of a refused one must respect."
+    20  RecordedSteps      "The recorded steps and checkpoints of jobs."
     20  ManyReplays        "A tenant may store the replays of several releases of an app with the most queues."
 }

@@ -80,10 +80,10 @@ pub use jobs::artifact::{
 pub use jobs::job::{
     AFTER_HEADER, AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, BadJobHeader, DEAD_REASON_HEADER, DEAD_SCHEMA,
     DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, JOB_OPTIONS,
-    JobOption, JobOptionSpec, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER, NEEDS_HEADER, PRIORITY_HEADER, RESTORED_ENDED_MS,
-    RESTORED_EXPIRED_MS, RESTORED_ID_PREFIX, RETRY_OF_HEADER, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, TTL_HEADER,
-    is_derived_id, is_in_canary_share, is_job_header, is_kept_by_retries, is_sweep_id, job_id_stamp, job_stamp,
-    job_stamp_of, key_hash, parse_retry_id, pin_of, previous_sweep_id, retried_run, retry_headers, share_of,
+    JobOption, JobOptionSpec, LARGE_PAYLOAD_HEADER, MEMBERS_HEADER, NEEDS_HEADER, PRIORITY_HEADER, RERUN_STEPS_HEADER,
+    RESTORED_ENDED_MS, RESTORED_EXPIRED_MS, RESTORED_ID_PREFIX, RETRY_OF_HEADER, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
+    TTL_HEADER, is_derived_id, is_in_canary_share, is_job_header, is_kept_by_retries, is_sweep_id, job_id_stamp,
+    job_stamp, job_stamp_of, key_hash, parse_retry_id, pin_of, previous_sweep_id, retried_run, retry_headers, share_of,
     submitter_of,
 };
 pub use jobs::join::JoinedJobs;

@@ -177,6 +177,16 @@ pub const JOB_LOG_SIZE_MAX: usize = 1 << 20;
 pub const JOB_LOG_PART_SIZE_MAX: usize = 64 << 10;
 /// The message of a progress report. A longer one is shortened.
 pub const PROGRESS_MESSAGE_SIZE_MAX: usize = 1 << 10;
+/// The calls of steps that one job may record, over all its attempts.
+pub const STEP_COUNT_MAX: usize = 100_000;
+/// Their arguments and results together. One above 1 MiB is an artifact, and does not count.
+pub const STEP_SIZE_TOTAL: usize = 256 << 20;
+/// The name of a step.
+pub const STEP_NAME_SIZE_MAX: usize = 128;
+/// The steps in one request.
+pub const STEP_REQUEST_SIZE_MAX: usize = 2 * RECORD_SIZE_MAX;
+/// The jobs whose steps one request reads.
+pub const STEP_JOB_COUNT_MAX: u32 = 1_024;
 /// Jobs in one page of a listing.
 pub const JOB_LIST_COUNT_MAX: u32 = 1_000;
 /// Pipelines, or steps of one pipeline, in one response.

@@ -66,11 +66,13 @@ pub enum Bug {
     OutdatedSettings,
     /// A node ignores its saved time, so it deletes by a wrong clock as soon as it starts.
     TimeNotHeld,
+    /// A former lease owner can still store steps while another worker has the job.
+    UnfencedStep,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::AckBeforeFlush,
         Self::NoSharedFlush,
         Self::CutAtDamage,
@@ -95,6 +97,7 @@ impl Bug {
         Self::TrimPastBase,
         Self::OutdatedSettings,
         Self::TimeNotHeld,
+        Self::UnfencedStep,
     ];
 
     /// As it is written in [`BUG_VARIABLE`].
@@ -125,6 +128,7 @@ impl Bug {
             Self::TrimPastBase => "trim-past-base",
             Self::OutdatedSettings => "outdated-settings",
             Self::TimeNotHeld => "time-not-held",
+            Self::UnfencedStep => "unfenced-step",
         }
     }
 }

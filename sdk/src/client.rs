@@ -11,6 +11,7 @@ pub(crate) mod retries;
 mod rigs;
 pub(crate) mod schedules;
 pub(crate) mod shared;
+mod steps;
 mod streams;
 mod tombstones;
 mod topics;

@@ -14,5 +14,6 @@ pub(crate) mod pipeline;
 pub(crate) mod queue;
 pub(crate) mod replayed_members;
 pub(crate) mod results;
+pub(crate) mod steps;
 pub(crate) mod version_pin;
 mod waiters;

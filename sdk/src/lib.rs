@@ -103,6 +103,7 @@ pub use jobs::{
     log::JobLog,
     parent::Parent,
     pipeline::Skipped,
+    steps::JobSteps,
     version_pin::VersionPin,
 };
 pub use limits::LARGE_PAYLOAD_SIZE_MAX;
@@ -125,6 +126,8 @@ pub use worker::admission::Admission;
 #[doc(hidden)]
 pub use worker::slots::Slots;
 #[doc(hidden)]
+pub use worker::steps::{CallSpec, StepCall};
+#[doc(hidden)]
 pub use worker::turns::Turns;
 pub use worker::{
     Worker,
@@ -133,4 +136,5 @@ pub use worker::{
     options::{Replays, WorkerOptions},
     pulse::{Cost, Interruption, Pulse, PulseSignal, Refusal},
     reporter::Reporter,
+    steps::{Step, Steps},
 };

@@ -43,6 +43,10 @@ impl Session {
         }
     }
 
+    pub(crate) fn resolve_payload(&self) -> ResolvePayload {
+        self.results.resolve_payload
+    }
+
     pub(crate) fn payload_loader(&self) -> Arc<PayloadLoader> {
         PayloadLoader::new(self.router.clone(), self.results.resolve_payload)
     }

@@ -27,6 +27,7 @@ mod result_writer;
 mod settlement;
 mod shared;
 pub(crate) mod slots;
+pub(crate) mod steps;
 pub(crate) mod turns;
 
 use std::{

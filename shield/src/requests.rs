@@ -296,8 +296,15 @@ impl Requests {
         let is_produce = matches!(body, Body::Produce(_) | Body::Complete(_));
         let record_count = if is_produce { Header::decode(payload).map_or(0, |header| header.record_count) } else { 0 };
         self.charge_rate(record_count.saturating_add(1))?;
-        let is_settlement =
-            matches!(body, Body::Ack(_) | Body::Nack(_) | Body::Renew(_) | Body::ReportPulse(_) | Body::ReportJob(_));
+        let is_settlement = matches!(
+            body,
+            Body::Ack(_)
+                | Body::Nack(_)
+                | Body::Renew(_)
+                | Body::ReportPulse(_)
+                | Body::ReportJob(_)
+                | Body::StoreSteps(_)
+        );
         let previous = self.previous.as_ref().filter(|_| is_settlement);
         if previous.is_none_or(|previous| permission::check(previous, body).is_err()) {
             permission::check(&self.session, body)?;

@@ -133,6 +133,7 @@ fn with_option(call: &Call, job: NewEvent, option: JobOption) -> Result<NewEvent
         | JobOption::After
         | JobOption::AfterTimeout
         | JobOption::RetryOf
+        | JobOption::RerunSteps
         | JobOption::AppVersion => job,
     })
 }

@@ -3,12 +3,26 @@
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use arqon_sdk::{
-    Parent,
+    Parent, Steps,
     executor::{Attempt, Call, End, Ended, Interrupt},
 };
 use futures_util::{FutureExt, future::join_all};
 
-use super::{JobEnd, JobReporter, Metrics, handler::Handler, metrics::RunningJobs};
+use super::{JobEnd, JobError, JobReporter, Metrics, handler::Handler, metrics::RunningJobs};
+
+tokio::task_local! {
+    static ATTEMPT: Attempt;
+}
+
+/// The recorded steps and checkpoints of the job that this task runs in [`crate::Operator::run`]. Pass a clone to any task
+/// that it spawns.
+///
+/// # Errors
+/// Anywhere else, such as in a batch.
+pub fn current_steps() -> Result<Steps, JobError> {
+    let steps = ATTEMPT.try_with(|attempt| attempt.job().steps().clone());
+    steps.map_err(|_| JobError::failed("steps need one job; they cannot run in a batch or in a spawned task"))
+}
 
 /// Runs the jobs of `call` together or, if that fails, one at a time. An error or panic in the operator affects only the
 /// job that causes it.
@@ -56,7 +70,9 @@ async fn handle(handler: &impl Handler, attempts: &[Attempt]) -> Result<Vec<End>
         if attempts.len() > 1 {
             return handled.await;
         }
-        Parent::new(&job.event).run(JobReporter(Some(job.reporter())).scope(handled)).await
+        Parent::new(&job.event)
+            .run(JobReporter(Some(job.reporter())).scope(ATTEMPT.scope(attempts[0].clone(), handled)))
+            .await
     });
     // The operator is reused after a panic. Where that matters, its own locks are poisoned.
     AssertUnwindSafe(handled).catch_unwind().await.unwrap_or_else(|panic| {

@@ -17,11 +17,11 @@ use std::{
 
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
-const FILES: [&str; 10] =
-    ["event", "identity", "jobs", "policy", "quota", "lifecycle", "log", "frame", "peer", "control"];
+const FILES: [&str; 11] =
+    ["event", "identity", "jobs", "steps", "policy", "quota", "lifecycle", "log", "frame", "peer", "control"];
 const OUTPUTS: [&str; 4] = ["client.rs", "control.rs", "descriptors.bin", "operator.rs"];
 /// The messages that clients need. Their dependencies are included too.
-const CLIENT_MESSAGES: [&str; 8] = [
+const CLIENT_MESSAGES: [&str; 9] = [
     "Frame",
     "FrameClient",
     "Event",
@@ -30,6 +30,7 @@ const CLIENT_MESSAGES: [&str; 8] = [
     "LeaseClaims",
     "OperatorRegistration",
     "OperatorHeartbeat",
+    "StepRecording",
 ];
 const PACKAGE: &str = ".arqonbus.v1.";
 
@@ -73,6 +74,8 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         "stop_status",
         "list_jobs",
         "report_job",
+        "store_steps",
+        "read_steps",
         "change_schedule",
         "complete",
         "completed",
@@ -82,6 +85,8 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     // Likewise the rare fields of messages that are numerous, or among the largest frames.
     let rare = [
         "JobStamp.firing",
+        "StepRecord.arguments",
+        "StepRecord.value",
         "TopicDescription.queue",
         "TopicDescription.compaction",
         "TopicDescription.app_versions",

@@ -87,6 +87,12 @@ needs! {
     ListJobs(request) => Need::AnyOfTopic(&request.topic),
     ReadJobLog(request) => Need::AnyOfTopic(&request.topic),
     ReportJob(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
+    StoreSteps(request) => match request.lease {
+        Some(_) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
+        None => Need::Topic(Verb::Admin, &request.topic),
+    },
+    // Names and times need `Read` on the topic or its results, and values on the topic.
+    ReadSteps(request) => Need::AnyOfTopic(&request.topic),
     // For a claim, the handler requires `publish` or `subscribe`.
     ConfigureQueue(request) => match request.is_claim() {
         true => Need::AnyOfTopic(&request.topic),
@@ -260,6 +266,8 @@ impl<'a> Need<'a> {
             Body::ListJobs(request) => request.need(),
             Body::ReadJobLog(request) => request.need(),
             Body::ReportJob(request) => request.need(),
+            Body::StoreSteps(request) => request.need(),
+            Body::ReadSteps(request) => request.need(),
             Body::ConfigureQueue(request) => request.need(),
             Body::ChangeSchedule(request) => request.need(),
             Body::ListSchedules(request) => request.need(),
@@ -297,6 +305,8 @@ impl<'a> Need<'a> {
             | Body::JobList(_)
             | Body::JobLog(_)
             | Body::JobReported(_)
+            | Body::StepsStored(_)
+            | Body::StepPage(_)
             | Body::ScheduleList(_)
             | Body::QueuePaused(_)
             | Body::DeadLettersListed(_)
@@ -428,6 +438,8 @@ mod tests {
         "JobList",
         "JobLog",
         "JobReported",
+        "StepsStored",
+        "StepPage",
         "ScheduleList",
     ];
 

@@ -21,6 +21,8 @@ pub const REPLAY_STEP_HEADER: &str = "arqonbus-replay-step";
 pub const REPLAY_REFUSED_HEADER: &str = "arqonbus-replay-refused";
 /// On a replayed follow-up of a join: the results of its members, or the name of an artifact that has them.
 pub const REPLAY_MEMBERS_HEADER: &str = "arqonbus-replay-members";
+/// On a job of a pipeline replay: a `StepRecording` in base64, or the name of an artifact that has it.
+pub const REPLAY_RECORDING_HEADER: &str = "arqonbus-replay-recording";
 /// On a result: the jobs and events that its job has submitted or published, as JSON. `{}` says that there are none.
 pub const CALLS_HEADER: &str = "arqonbus-calls";
 /// The capability of an operator that refuses replayed jobs without effects. Pipeline replays use its recorded results.

@@ -476,6 +476,159 @@ impl ScheduleCatchUp {
         }
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StepRecord {
+    #[prost(fixed64, tag = "1")]
+    pub attempt_id: u64,
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    #[prost(enumeration = "StepState", tag = "3")]
+    pub state: i32,
+    #[prost(enumeration = "StepSource", tag = "4")]
+    pub source: i32,
+    #[prost(string, tag = "5")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "7")]
+    pub occurrence: u32,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub parent: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "9")]
+    pub replay_safe: bool,
+    #[prost(string, tag = "10")]
+    pub code: ::prost::alloc::string::String,
+    #[prost(string, tag = "11")]
+    pub idempotency_key: ::prost::alloc::string::String,
+    #[prost(message, optional, boxed, tag = "12")]
+    pub arguments: ::core::option::Option<::prost::alloc::boxed::Box<Event>>,
+    #[prost(message, optional, boxed, tag = "13")]
+    pub value: ::core::option::Option<::prost::alloc::boxed::Box<Event>>,
+    #[prost(bool, tag = "14")]
+    pub is_altered: bool,
+    #[prost(message, optional, tag = "15")]
+    pub site: ::core::option::Option<CallSite>,
+    #[prost(uint64, tag = "16")]
+    pub called_us: u64,
+    #[prost(uint64, tag = "17")]
+    pub run_us: u64,
+    #[prost(uint32, tag = "18")]
+    pub checkpoint_count: u32,
+    #[prost(uint64, tag = "19")]
+    pub job: u64,
+    #[prost(string, tag = "20")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "21")]
+    pub attempt: u32,
+    #[prost(string, tag = "22")]
+    pub worker: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "23")]
+    pub time_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallSite {
+    #[prost(string, tag = "1")]
+    pub function: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "2")]
+    pub code: u64,
+    #[prost(uint32, tag = "3")]
+    pub line: u32,
+    #[prost(bool, tag = "4")]
+    pub is_sequential: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepDeclaration {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub code: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub replay_safe: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StepRecording {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<StepRecord>,
+    #[prost(message, repeated, tag = "2")]
+    pub allowances: ::prost::alloc::vec::Vec<StepAllowance>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepAllowance {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StepState {
+    Started = 0,
+    Returned = 1,
+    Raised = 2,
+    Refused = 3,
+    Checkpoint = 4,
+}
+impl StepState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Started => "STEP_STATE_STARTED",
+            Self::Returned => "STEP_STATE_RETURNED",
+            Self::Raised => "STEP_STATE_RAISED",
+            Self::Refused => "STEP_STATE_REFUSED",
+            Self::Checkpoint => "STEP_STATE_CHECKPOINT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STEP_STATE_STARTED" => Some(Self::Started),
+            "STEP_STATE_RETURNED" => Some(Self::Returned),
+            "STEP_STATE_RAISED" => Some(Self::Raised),
+            "STEP_STATE_REFUSED" => Some(Self::Refused),
+            "STEP_STATE_CHECKPOINT" => Some(Self::Checkpoint),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StepSource {
+    Ran = 0,
+    Inherited = 1,
+    Recorded = 2,
+    Assumed = 3,
+    Skipped = 4,
+}
+impl StepSource {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Ran => "STEP_SOURCE_RAN",
+            Self::Inherited => "STEP_SOURCE_INHERITED",
+            Self::Recorded => "STEP_SOURCE_RECORDED",
+            Self::Assumed => "STEP_SOURCE_ASSUMED",
+            Self::Skipped => "STEP_SOURCE_SKIPPED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STEP_SOURCE_RAN" => Some(Self::Ran),
+            "STEP_SOURCE_INHERITED" => Some(Self::Inherited),
+            "STEP_SOURCE_RECORDED" => Some(Self::Recorded),
+            "STEP_SOURCE_ASSUMED" => Some(Self::Assumed),
+            "STEP_SOURCE_SKIPPED" => Some(Self::Skipped),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PolicyState {
     #[prost(string, tag = "1")]
@@ -1039,7 +1192,7 @@ pub struct Frame {
     pub request_id: u64,
     #[prost(
         oneof = "frame::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 73, 74, 75, 76, 80, 81"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 120, 121, 122, 123, 66, 67, 68, 69, 70, 71, 72, 73, 74, 75, 76, 80, 81"
     )]
     pub body: ::core::option::Option<frame::Body>,
 }
@@ -1157,6 +1310,14 @@ pub mod frame {
         JobReported(super::JobReported),
         #[prost(message, tag = "65")]
         ReadJobLog(super::ReadJobLog),
+        #[prost(message, tag = "120")]
+        StoreSteps(::prost::alloc::boxed::Box<super::StoreSteps>),
+        #[prost(message, tag = "121")]
+        StepsStored(super::StepsStored),
+        #[prost(message, tag = "122")]
+        ReadSteps(::prost::alloc::boxed::Box<super::ReadSteps>),
+        #[prost(message, tag = "123")]
+        StepPage(super::StepPage),
         #[prost(message, tag = "66")]
         JobLog(super::JobLog),
         #[prost(message, tag = "67")]
@@ -2291,6 +2452,57 @@ pub struct JobLog {
     #[prost(bool, tag = "4")]
     pub ended: bool,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoreSteps {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(string, tag = "3")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub queue_id: u64,
+    #[prost(message, optional, tag = "5")]
+    pub lease: ::core::option::Option<LeaseRef>,
+    #[prost(message, repeated, tag = "6")]
+    pub steps: ::prost::alloc::vec::Vec<StepRecord>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepsStored {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadSteps {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(uint32, tag = "4")]
+    pub count: u32,
+    #[prost(string, tag = "5")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub replay_id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub omits_values: bool,
+    #[prost(uint64, tag = "8")]
+    pub cursor: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StepPage {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<StepRecord>,
+    #[prost(uint64, optional, tag = "2")]
+    pub cursor: ::core::option::Option<u64>,
+    #[prost(bool, tag = "3")]
+    pub has_values: bool,
+    #[prost(bool, tag = "4")]
+    pub is_gone: bool,
+    #[prost(string, tag = "5")]
+    pub job_id: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "6")]
+    pub next_job: ::core::option::Option<u64>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigureQueue {
     #[prost(string, tag = "1")]
@@ -2897,6 +3109,8 @@ pub struct OperatorRegistration {
     pub app_topics: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "15")]
     pub task_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "16")]
+    pub steps: ::prost::alloc::vec::Vec<StepDeclaration>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppQueue {

@@ -68,6 +68,28 @@ pub struct ListRevocationsResponse {
     pub revocations: ::prost::alloc::vec::Vec<Revocation>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepEntries {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "4")]
+    pub checkpoint: u64,
+    #[prost(uint32, tag = "5")]
+    pub checkpoint_count: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepZone {
+    #[prost(string, tag = "1")]
+    pub replay_group: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub zone: u64,
+    #[prost(uint64, repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddPolicyCommand {
     #[prost(message, optional, tag = "1")]
     pub policy: ::core::option::Option<PolicyState>,
@@ -886,6 +908,12 @@ pub struct JobsCommand {
     pub forgotten_schedules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "9")]
     pub rewound_firings: ::prost::alloc::vec::Vec<ScheduleFiring>,
+    #[prost(message, repeated, tag = "20")]
+    pub step_index: ::prost::alloc::vec::Vec<StepEntries>,
+    #[prost(message, repeated, tag = "21")]
+    pub steps: ::prost::alloc::vec::Vec<StepRecord>,
+    #[prost(message, repeated, tag = "22")]
+    pub step_holds: ::prost::alloc::vec::Vec<ArtifactHold>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleSkip {
@@ -1328,6 +1356,10 @@ pub struct PartitionState {
     pub rig: ::core::option::Option<RigState>,
     #[prost(message, repeated, tag = "15")]
     pub report_zones: ::prost::alloc::vec::Vec<ReportZone>,
+    #[prost(message, repeated, tag = "70")]
+    pub step_entries: ::prost::alloc::vec::Vec<StepEntries>,
+    #[prost(message, repeated, tag = "71")]
+    pub step_zones: ::prost::alloc::vec::Vec<StepZone>,
     #[prost(message, optional, tag = "16")]
     pub archive: ::core::option::Option<ArchiveState>,
     #[prost(message, optional, tag = "17")]

@@ -13,6 +13,7 @@
 //!   arqonbus-after        deliver once other jobs have ended: see join.rs
 //!   arqonbus-after-timeout-ms  deliver after this long even if they have not; default: a year
 //!   arqonbus-retry-of     TOPIC/PARTITION/OFFSET of the run that this job retries
+//!   arqonbus-rerun-steps  on a retry: which finished steps run again; all, none, or by default safe
 //!   arqonbus-app-version  APP@VERSION that gets the job, while that version is live, a canary or draining
 //! ```
 //!
@@ -68,6 +69,8 @@ pub const AFTER_TIMEOUT_HEADER: &str = "arqonbus-after-timeout-ms";
 pub const RETRY_OF_HEADER: &str = "arqonbus-retry-of";
 /// See the table above.
 pub const APP_VERSION_HEADER: &str = "arqonbus-app-version";
+/// See the table above.
+pub const RERUN_STEPS_HEADER: &str = "arqonbus-rerun-steps";
 /// On the follow-up of a join: a digest of its members, which a repeated join must match.
 pub const MEMBERS_HEADER: &str = "arqonbus-members";
 /// Starts the names of the headers that list the jobs of a join.
@@ -96,6 +99,7 @@ pub enum JobOption {
     After,
     AfterTimeout,
     RetryOf,
+    RerunSteps,
     AppVersion,
 }
 
@@ -131,6 +135,7 @@ pub const JOB_OPTIONS: &[JobOptionSpec] = &[
     spec(JobOption::After,        AFTER_HEADER,         false,    true,   None),
     spec(JobOption::AfterTimeout, AFTER_TIMEOUT_HEADER, false,    true,   None),
     spec(JobOption::RetryOf,      RETRY_OF_HEADER,      false,    false,  None),
+    spec(JobOption::RerunSteps,   RERUN_STEPS_HEADER,   false,    false,  None),
     spec(JobOption::AppVersion,   APP_VERSION_HEADER,   false,    true,   None),
 ];
 
@@ -364,7 +369,7 @@ pub fn job_stamp_of<'a>(
             JobOption::After => stamp.join = true,
             JobOption::AfterTimeout => join_timeout_ms = Some(ms()?),
             // Only the leader can check the link.
-            JobOption::RetryOf => {}
+            JobOption::RetryOf | JobOption::RerunSteps => {}
             JobOption::AppVersion => {
                 let parts = value.split_once('@').filter(|(app, version)| !app.is_empty() && !version.is_empty());
                 let (app, version) = parts.ok_or_else(|| bad(format!("is {value:?}; expected APP@VERSION")))?;

@@ -199,6 +199,8 @@ class Client:
     def check_worker(self, topic: str, group: str) -> Pending[None]:
         """Raises `AccessDenied` unless the token may lease the jobs and publish their results."""
     def job(self, topic: str, partition: int, offset: int, time_ms: int = 0) -> JobHandle: ...
+    def require_steps(self, topic: str) -> Pending[None]:
+        """Raises unless the cluster can store steps."""
     def register_operator(
         self,
         operator_id: str,
@@ -218,6 +220,7 @@ class Client:
         app_queues: Sequence[tuple[str, str]] = (),
         app_topics: str = "",
         task_options: Sequence[str] = ...,
+        steps: Sequence[tuple[str, str, bool]] = ...,
     ) -> Pending[Presence]:
         """Registers the operator and sends heartbeats for the lifetime of the `Presence`."""
 
@@ -844,6 +847,7 @@ class Attempt:
     def fire(
         self, worst_case: Cost, repeatable: bool, silence: Silence | None
     ) -> Pending[Pulse | tuple[str, str, float | None]]: ...
+    def steps(self) -> Steps: ...
     def set_calls(self, header: str) -> None: ...
     def publish(self, result: NewEvent) -> Pending[Receipt]:
         """Publishes the result, or resends the first one while its outcome is unknown.
@@ -860,6 +864,45 @@ class Attempt:
         """Returns the job because the worker stops."""
     def discard(self) -> None:
         """For a job that already has its result."""
+
+@final
+class Steps:
+    """The recorded steps and checkpoints of one attempt."""
+
+    def call(
+        self,
+        name: str,
+        replay_safe: bool,
+        code: str,
+        returns_nothing: bool,
+        arguments: bytes,
+        parent: bytes,
+        site: tuple[str, int, int, bool] | None,
+    ) -> Pending[StepCall]: ...
+    def checkpoint(self, value: NewEvent) -> Pending[None]: ...
+    def restored(self) -> Pending[Event | None]: ...
+    def check(self) -> None:
+        """Raises if the job cannot go on."""
+
+@final
+class StepCall:
+    """One call of a step. It either reuses its `stored` outcome, or starts and ends."""
+
+    @property
+    def idempotency_key(self) -> str: ...
+    @property
+    def scope(self) -> bytes:
+        """The `parent` of the calls that it makes."""
+    @property
+    def stored(self) -> tuple[Event, bool] | None:
+        """The outcome that it gets instead of running, and whether that is a failure."""
+    def reuse(self) -> Pending[None]: ...
+    def start(self) -> Pending[bool]:
+        """Resolves to `False` if the function must not run, and the call returns nothing."""
+    def end(self, is_failure: bool, value: NewEvent | None, problem: str) -> Pending[None]:
+        """Without a value, `problem` says why there is none."""
+    def close(self) -> None:
+        """Interrupts the call."""
 
 @final
 class Topic:

@@ -348,11 +348,16 @@ impl Client {
         JobHandle::new(self.0.get()?, topic, partition, offset, time_ms)
     }
 
+    fn require_steps(&self, topic: String) -> PyResult<Pending> {
+        let client = self.0.get()?.clone();
+        Ok(Pending::new(async move { client.require_steps(&topic).await }))
+    }
+
     #[pyo3(signature = (
         operator_id, operator_type, *, version, stage, hardware_profile, supported_schemas = Vec::new(),
         capabilities = Vec::new(), max_parallel_jobs = 4, max_energy_joules = 0.0, max_runs = 0, instance = String::new(),
         host = String::new(), app = String::new(), app_queues = Vec::new(), app_topics = String::new(),
-        task_options = Vec::new()
+        task_options = Vec::new(), steps = Vec::new()
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn register_operator(
@@ -373,6 +378,7 @@ impl Client {
         app_queues: Vec<(String, String)>,
         app_topics: String,
         task_options: Vec<String>,
+        steps: Vec<(String, String, bool)>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let registration = OperatorRegistration {
@@ -390,6 +396,10 @@ impl Client {
             app,
             app_topics,
             task_options,
+            steps: steps
+                .into_iter()
+                .map(|(name, code, replay_safe)| arqon_sdk::wire::StepDeclaration { name, code, replay_safe })
+                .collect(),
             app_queues: app_queues
                 .into_iter()
                 .map(|(topic, group)| arqon_sdk::wire::AppQueue { topic, group })

@@ -4,6 +4,7 @@ mod attempt;
 mod call;
 mod queue;
 mod shutdown;
+mod steps;
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ pub use self::{
     attempt::Attempt,
     call::{Call, Lane},
     queue::Queue,
+    steps::{StepCall, Steps},
 };
 use self::{queue::Served, shutdown::Shutdown};
 use crate::{

@@ -66,7 +66,7 @@ mod _core {
         consumer::Consumer,
         error::forked,
         event::{Event, NewEvent},
-        executor::{Attempt, Call, Executor, Lane, Queue},
+        executor::{Attempt, Call, Executor, Lane, Queue, StepCall, Steps},
         exit::{fail_exit, flush_before_exit},
         finalization::prepare_finalization,
         gateway::{silence_before_exit, silence_on_signals},

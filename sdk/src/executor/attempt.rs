@@ -21,7 +21,7 @@ use futures_util::future::OptionFuture;
 use tokio::{
     sync::{Mutex as AsyncMutex, watch},
     task::coop::unconstrained,
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{Interrupt, Queue, Stage, drain::LAST_REQUESTS_TIMEOUT, is_fatal, is_rejection, results};
@@ -31,11 +31,14 @@ use crate::{
     worker::{
         STOPPED,
         job::{Completed, Job},
+        steps::Steps,
     },
 };
 
 /// The pause before a result is sent again.
 const RESEND_DELAY: Duration = Duration::from_millis(250);
+/// How long an attempt without a timeout waits for the steps that its code has left running.
+const RUNNING_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const DELAY_MAX: Duration = Duration::from_millis(NACK_DELAY_MS_MAX as u64);
 
 /// How user code has ended an attempt. Delays are capped at 24 hours.
@@ -232,7 +235,23 @@ impl Attempt {
         }
     }
 
-    async fn settle(&self, end: End) -> Result<Ended, Error> {
+    /// Waits for the steps that user code has left running, and applies a failure of a step that it may have caught.
+    async fn after_steps(&self, steps: &Steps, end: End) -> End {
+        if matches!(end, End::Interrupted(_)) {
+            return end;
+        }
+        let limit = self.0.queue.0.settings.handler_of(&self.0.job.event).timeout.unwrap_or(RUNNING_STEP_TIMEOUT);
+        tokio::select! {
+            _ = timeout(limit, steps.effects_stored()) => {}
+            () = self.0.job.lost() => {}
+        }
+        steps.failure().map_or(end, |reason| End::Failed(reason.to_owned()))
+    }
+
+    async fn settle(&self, mut end: End) -> Result<Ended, Error> {
+        if let Some(steps) = self.0.job.used_steps() {
+            end = Box::pin(self.after_steps(steps, end)).await;
+        }
         let result = match end {
             End::Result(result) => result,
             End::Failed(message) => self.failure(&message),

@@ -18,6 +18,7 @@ use super::{
     log::JobLog,
     queue::describe_queue,
     results::{Results, ResultsPartition, Wait, recoveries},
+    steps::JobSteps,
     waiters::{is_result_of, job_of},
 };
 use crate::{
@@ -171,6 +172,16 @@ impl JobHandle {
         describe_queue(&self.router, &self.topic).await?;
         let offset = self.describe().await?.offset;
         Ok(JobLog::new(self.router.clone(), self.topic.to_string(), self.partition, offset, follow))
+    }
+
+    /// Reads the steps and the checkpoint that the job has recorded. Their values need permission to read the queue.
+    ///
+    /// # Errors
+    /// Same as [`JobHandle::describe`].
+    pub async fn steps(&self, with_values: bool) -> Result<JobSteps, Error> {
+        let (topic, partition, offset) = self.location();
+        let request = wire::ReadSteps { topic: topic.to_owned(), partition, offset, ..Default::default() };
+        JobSteps::read(&self.router, wire::ReadSteps { omits_values: !with_values, ..request }).await
     }
 
     /// Cancels the job. It is not delivered again, any lease is revoked, and its result is an error that starts with

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::results::Results;
-use crate::{error::Error, event::Event, transport::router::Router};
+use crate::{consumer::payloads::ResolvePayload, error::Error, event::Event, transport::router::Router};
 
 /// No topic has this id, so the members are never mistaken for live jobs.
 pub(super) const TOPIC_ID: &[u8] = &[0xff; 16];
@@ -56,14 +56,22 @@ pub(super) async fn load(
     header: &str,
     count: usize,
 ) -> Result<Vec<Event>, Error> {
-    let encoded = if header.parse::<ArtifactName>().is_ok() {
-        let headers = [(LARGE_PAYLOAD_HEADER.to_owned(), header.to_owned())].into();
-        Some((results.resolve_payload)(router.clone(), Event { headers, ..Event::default() }).await?.payload)
-    } else {
-        STANDARD.decode(header).ok().map(Bytes::from)
-    };
+    let encoded = content_of(router, results.resolve_payload, header).await?;
     let members = encoded.and_then(decode).filter(|members| members.len() == count);
     members.ok_or_else(|| Error::invalid(REPLAY_MEMBERS_HEADER, format!("does not hold the results of {count} jobs")))
+}
+
+/// What a header holds in base64, or names as an artifact. `None` if it does neither.
+pub(crate) async fn content_of(
+    router: &Arc<Router>,
+    resolve_payload: ResolvePayload,
+    header: &str,
+) -> Result<Option<Bytes>, Error> {
+    if header.parse::<ArtifactName>().is_err() {
+        return Ok(STANDARD.decode(header).ok().map(Bytes::from));
+    }
+    let headers = [(LARGE_PAYLOAD_HEADER.to_owned(), header.to_owned())].into();
+    Ok(Some(resolve_payload(router.clone(), Event { headers, ..Event::default() }).await?.payload))
 }
 
 fn decode(mut encoded: Bytes) -> Option<Vec<Event>> {

@@ -77,6 +77,8 @@ impl Router {
                 (leader(&r.topic, r.partition), r.wait_ms.saturating_add(SCAN_WAIT_MS), "read a job's log in")
             }
             Body::ReportJob(ref r) => (leader(&r.topic, r.partition), 0, "report on a job of"),
+            Body::StoreSteps(ref s) => (leader(&s.topic, s.partition), 0, "store a step of"),
+            Body::ReadSteps(ref r) => (leader(&r.topic, r.partition), SCAN_WAIT_MS, "read the steps of a job in"),
             Body::ChangeSchedule(_) | Body::ListSchedules(_) => (Target::Any, 0, "manage schedules"),
             Body::ConsumerSync(ref sync) => (Target::Any, sync.wait_ms, "sync with a consumer group"),
             Body::CreateTopic(_) => (Target::Any, 0, "create a topic"),

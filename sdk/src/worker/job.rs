@@ -24,6 +24,7 @@ use super::{
     result_queue::{Completion, QueuedResult, Stored},
     settlement::{SettleRequest, Settlement},
     shared::Shared,
+    steps::{Lease, Steps},
 };
 use crate::{
     error::{Error, invalid_name},
@@ -63,6 +64,8 @@ pub struct Job {
     delivered_at: Option<tokio::time::Instant>,
     /// Created by the first report, so that other jobs do not pay for it.
     reporter: OnceLock<Reporter>,
+    /// Created on first use, too.
+    steps: OnceLock<Steps>,
     /// Set if the request that completed this job has leased more.
     transfer: OnceLock<Arc<SlotTransfer>>,
 }
@@ -129,6 +132,7 @@ impl Job {
             expires_at,
             delivered_at: None,
             reporter,
+            steps: OnceLock::new(),
             transfer: OnceLock::new(),
         }
     }
@@ -212,6 +216,21 @@ impl Job {
 
     fn unflushed_reporter(&self) -> Option<&Reporter> {
         self.reporter.get().filter(|reporter| !reporter.is_flushed())
+    }
+
+    /// Records steps and checkpoints, from which the job's next attempt resumes and its replays run.
+    #[must_use]
+    pub fn steps(&self) -> &Steps {
+        self.steps.get_or_init(|| {
+            let job = Event { payload: Bytes::new(), ..self.event.clone() };
+            let lease =
+                Lease { session: self.shared.session.clone(), grant: self.grant.clone(), index: self.index, job };
+            Steps::new(lease, self.delivered_at.unwrap_or_else(tokio::time::Instant::now))
+        })
+    }
+
+    pub(crate) fn used_steps(&self) -> Option<&Steps> {
+        self.steps.get()
     }
 
     /// Whether the job may have external side effects: it is live, or its replay allows them.
@@ -339,6 +358,9 @@ impl Job {
         {
             return Err(denied);
         }
+        if let Some(steps) = self.used_steps() {
+            steps.mark(result);
+        }
         inherit_trace(&self.event, result);
         Ok(outcome)
     }
@@ -351,7 +373,8 @@ impl Job {
             if has_failed {
                 *outcome = wire::Outcome::Failed;
             }
-            *result = super::large_payloads::store(&self.shared, std::mem::take(result)).await?;
+            *result =
+                super::large_payloads::store(&self.shared.session, &self.shared.topic, std::mem::take(result)).await?;
         }
         result.checked(|_| ())?;
         if let Some(lease) = &self.grant.exclusive {

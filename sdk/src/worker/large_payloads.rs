@@ -1,12 +1,12 @@
 //! Payloads above the size limit, which travel as artifacts: downloads those of jobs and uploads those of results.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use arqon_proto::LARGE_PAYLOAD_HEADER;
 use tokio::sync::mpsc;
 
-use super::{job::Job, shared::Shared};
-use crate::{error::Error, event::NewEvent, large_payload};
+use super::job::Job;
+use crate::{error::Error, event::NewEvent, large_payload, session::Session};
 
 type JobSender = mpsc::UnboundedSender<Result<Vec<Job>, Error>>;
 
@@ -46,11 +46,10 @@ async fn resolve(mut job: Job, sender: &JobSender) -> Result<Vec<Job>, Error> {
 }
 
 /// Moves the payload of `result` into an artifact, if the queue allows large payloads.
-pub(super) async fn store(shared: &Shared, result: NewEvent) -> Result<NewEvent, Error> {
-    let Shared { session, queue, .. } = shared;
-    let settings = session.router.describe_topic(&queue.topic).await?.queue;
+pub(super) async fn store(session: &Session, topic: &Arc<str>, result: NewEvent) -> Result<NewEvent, Error> {
+    let settings = session.router.describe_topic(topic).await?.queue;
     if !settings.is_some_and(|settings| settings.large_payloads) {
         return Ok(result);
     }
-    large_payload::store(session.clone(), queue.topic.as_str().into(), result).await
+    large_payload::store(session.clone(), topic.clone(), result).await
 }

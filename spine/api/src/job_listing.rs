@@ -1,4 +1,4 @@
-//! Listing jobs and reading their logs.
+//! Listing jobs and reading their logs and steps.
 
 use std::sync::Arc;
 
@@ -50,6 +50,18 @@ impl JobListingApi {
             authorize(session, &Need::Read(&request.topic))?;
         }
         partition.read_job_log(&request).await
+    }
+
+    /// # Errors
+    /// AUTHORIZATION_DENIED; NOT_LEADER.
+    pub async fn read_steps(&self, session: &Session, mut request: wire::ReadSteps) -> Result<wire::StepPage, Error> {
+        authorize(session, &request)?;
+        let partition = self.router.partition(session, &request.topic, request.partition)?;
+        if !may_read_output(session, &partition) {
+            authorize(session, &Need::Read(&request.topic))?;
+        }
+        request.omits_values |= !Need::Read(&request.topic).is_met_by(session);
+        partition.read_steps(&request).await
     }
 }
 

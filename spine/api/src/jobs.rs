@@ -5,9 +5,10 @@ use arqon_spine_cluster::routing::Router;
 use arqon_spine_core::{
     error::{Error, invalid, not_leader},
     operators::Operators,
+    tenants::ClientQuota,
 };
 use arqon_spine_metadata::ExpectedTopic;
-use arqon_spine_partition::{Operator, Partition, PollKind, WorkReply};
+use arqon_spine_partition::{Operator, Partition, PollKind, StepValues, WorkReply};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -215,6 +216,22 @@ impl JobApi {
     ) -> Result<wire::JobReported, Error> {
         let session = self.access.authorize_settlement(credentials, &*request)?;
         self.router.partition(&session, &request.topic, request.partition)?.report_job(request).await
+    }
+
+    /// Stores recorded steps. Quotas treat them as a job's output: they are throttled, but never keep it from finishing.
+    pub async fn store_steps(
+        &self,
+        credentials: &Credentials,
+        quota: &ClientQuota,
+        mut request: wire::StoreSteps,
+    ) -> Result<wire::StepsStored, Error> {
+        let session = self.access.authorize_settlement(credentials, &request)?;
+        let partition = self.router.partition(&session, &request.topic, request.partition)?;
+        let values = StepValues::new(std::mem::take(&mut request.steps))?;
+        let charge = quota.admit(values.header(), || request.lease.is_some(), || false)?;
+        let mut outcome = partition.store_steps(&session, request, values).await.map(|()| wire::Produced::default());
+        quota.settle(Some(charge), &mut outcome).await;
+        outcome.map(|_| wire::StepsStored {})
     }
 
     pub async fn describe(&self, session: &Session, request: wire::DescribeJob) -> Result<wire::JobDescription, Error> {

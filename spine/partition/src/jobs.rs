@@ -9,6 +9,7 @@
 //!              moved_keys.rs      refuses jobs whose key has moved to another partition
 //!              merged_results.rs  one entry for the results of several workers
 //!              failed_results.rs  counts failures by operator version
+//!              step_values.rs     limits, artifacts and policies for the values of recorded steps
 //!   reading    result_index.rs    finds the results of given jobs
 //!              result_search.rs   finds results for listings of jobs
 //!              result_waiters.rs  wakes the long polls that await a result
@@ -34,5 +35,6 @@ pub(super) mod pipeline_holds;
 pub(super) mod result_index;
 pub(super) mod result_search;
 pub(super) mod result_waiters;
+pub(super) mod step_values;
 pub(super) mod submitters;
 pub(super) mod sweep_index;

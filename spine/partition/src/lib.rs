@@ -87,3 +87,4 @@ pub use self::{
     services::{ClockServices, JobsPartition, MetadataServices, PolicyServices, RoutingServices, Services, StepSource},
     settings::{EdgeSettings, Edges, PartitionSpec},
 };
+pub use jobs::step_values::StepValues;

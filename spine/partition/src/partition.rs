@@ -20,7 +20,7 @@ use crate::{
     circuits::{Circuits, Derived, EdgeSink},
     consumers::{ConsumerGroups, kafka::KafkaGroups},
     growth,
-    jobs::{artifacts::ArtifactRetention, job_stamps::Submitter, result_search, submitters},
+    jobs::{artifacts::ArtifactRetention, job_stamps::Submitter, result_search, step_values::StepValues, submitters},
     leader_tasks::LeaderTasks,
     log::{
         BackupSteps, Chain, Compactor, Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue,
@@ -50,6 +50,7 @@ pub(crate) struct Parts {
     replica: Arc<Replica>,
     pub(crate) submissions: SubmitQueue,
     writer: Writer,
+    policies: Arc<PolicyGate>,
     reader: Reader,
     pub(crate) time_search: TimeSearch,
     pub(crate) retention: Arc<Retention>,
@@ -127,7 +128,8 @@ impl Parts {
             worker_polls: growth::WorkerPolls::default(),
             time_search: TimeSearch::new(replica.clone()),
             dead_letters: DeadLetterAdmin::new(replica.clone(), submissions.clone(), dead_letter_lock),
-            edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies),
+            edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies.clone()),
+            policies,
             backup: BackupSteps::new(replica.clone(), retention.clone(), uploader.clone()),
             uploader,
             compactor,
@@ -594,6 +596,24 @@ impl Partition {
         // The topic's size limit does not apply: a full queue must not keep its workers from finishing.
         self.parts.size_limits.disk_rejection().map_or(Ok(()), Err)?;
         self.parts.queue.report(request).await
+    }
+
+    /// Stores the steps of `request`, which are in `values`.
+    pub async fn store_steps(
+        &self,
+        session: &Session,
+        request: wire::StoreSteps,
+        values: StepValues,
+    ) -> Result<(), Error> {
+        let Parts { replica, size_limits, policies, queue, .. } = &*self.parts;
+        replica.require_leader()?;
+        size_limits.disk_rejection().map_or(Ok(()), Err)?;
+        queue.store_steps(request, values.check(replica, policies, session).await?).await
+    }
+
+    /// Reads a page of recorded steps.
+    pub async fn read_steps(&self, request: &wire::ReadSteps) -> Result<wire::StepPage, Error> {
+        self.parts.queue.read_steps(request).await
     }
 
     /// Reads the progress and log output of a job, with long polling.

@@ -13,6 +13,7 @@
 //!   pins.rs        jobs by the app version that they are pinned to
 //!   firings.rs     the last firing of each schedule
 //!   report_zones.rs  the entries that hold the progress and logs of jobs
+//!   step_index.rs  the entries that hold their recorded steps
 //!   artifacts.rs   age of the artifacts that jobs and results reference
 //!   archive.rs     the entries that are in the object store
 //!   compaction.rs  the entries that hold the surviving records of a compacted topic
@@ -60,6 +61,7 @@ mod report_zones;
 mod results;
 mod rig;
 mod rig_history;
+mod step_index;
 #[cfg(test)]
 mod tests;
 mod time_index;
@@ -88,6 +90,7 @@ pub use queue::{Lease, LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ran
 pub use ranges::Ranges;
 use report_zones::ReportZones;
 pub use rig::Rig;
+pub use step_index::StepIndex;
 pub use time_index::TimeIndex;
 
 use artifacts::Artifacts;
@@ -199,6 +202,7 @@ pub struct PartitionState {
     /// Present from format 13 on, once the rig has been used.
     rig_history: Option<RigHistory>,
     report_zones: ReportZones,
+    step_index: StepIndex,
     archived: Option<Archived>,
     compacted: Option<Compacted>,
     time_index: TimeIndex,
@@ -299,6 +303,7 @@ impl PartitionState {
             self.report_zones.record(report.first, header.index.0);
             self.queues.record_report(report);
         }
+        self.record_steps(&mut command, header);
         let handled = command.handled.iter().flat_map(|range| range.first..range.first + u64::from(range.count));
         self.queues.withdraw(handled);
         let withdrawn = self.jobs.apply(command);
@@ -322,6 +327,16 @@ impl PartitionState {
         let apply = |change| self.consumers.apply_kafka(change, self.last_time_ms);
         outcome.accepted_kafka_changes = record.kafka_groups.into_iter().map(apply).collect();
         outcome.encode_to_vec().into()
+    }
+
+    fn record_steps(&mut self, command: &mut wire::JobsCommand, header: &Header) {
+        self.step_index.record_flush(std::mem::take(&mut command.step_index), header.index.0);
+        command.steps.iter().for_each(|step| self.step_index.record(step, header.index.0));
+        if let Some(artifacts_ms) = command.step_holds.iter().map(|hold| hold.time_ms.max(1)).min() {
+            // The newest job is retained for at least as long as those that have these steps.
+            let stamp = wire::JobStamp { artifacts_ms, holds: command.step_holds.clone(), ..Default::default() };
+            self.artifacts.record(header.base_offset.0.saturating_sub(1), &[(0, stamp)]);
+        }
     }
 
     /// Starts, advances or ends the hold. At its end the time may leap ahead, and must not take recent job ids with it.
@@ -348,6 +363,7 @@ impl PartitionState {
         self.rig.trim(start.offset);
         self.rig_history.iter_mut().for_each(|history| history.trim(start.offset));
         self.report_zones.trim(start.index);
+        self.step_index.trim(start.index);
         self.archived.iter_mut().for_each(|archived| archived.trim(Some(start)));
     }
 
@@ -517,6 +533,11 @@ impl PartitionState {
         &self.report_zones
     }
 
+    /// Where the recorded steps of jobs are stored.
+    pub fn step_index(&self) -> &StepIndex {
+        &self.step_index
+    }
+
     /// Upload time of the oldest artifact that this partition needs from the selected topics, rounded down to the hour.
     /// References from before format 12 have an empty topic.
     pub fn oldest_artifact_ms(&self, is_selected: impl Fn(&str) -> bool) -> Option<u64> {
@@ -640,6 +661,7 @@ impl PartitionState {
     pub fn checkpoint(&self) -> Bytes {
         let (derived, closed_edges) = self.derived.encode();
         let ended = self.queues.ended.as_ref();
+        let (step_entries, step_zones) = self.step_index.encode();
         let state = wire::PartitionState {
             producers: Vec::new(),
             job_scopes: self.results.encode(),
@@ -662,6 +684,8 @@ impl PartitionState {
             rig: self.rig.encode(),
             rig_history: self.rig_history.as_ref().map(RigHistory::encode),
             report_zones: self.report_zones.encode(),
+            step_entries,
+            step_zones,
             archive: self.archived.as_ref().map(Archived::encode),
             compaction: self.compacted.as_ref().map(Compacted::encode),
             time_index: self.time_index.0.clone(),
@@ -696,6 +720,7 @@ impl PartitionState {
             consumers: Consumers::decode(state.consumers, state.kafka_groups)?,
             jobs: state.jobs.map_or_else(|| Ok(Jobs::default()), Jobs::decode)?,
             report_zones: ReportZones::decode(state.report_zones),
+            step_index: StepIndex::decode(state.step_entries, state.step_zones),
             artifacts: Artifacts::decode(state.artifacts),
             rig: Rig::decode(state.rig.unwrap_or_default())?,
             rig_history: state.rig_history.map(RigHistory::decode).transpose()?,

@@ -148,6 +148,8 @@ pub fn frames(is_strict: bool) -> Vec<Frame> {
         ListJobs(ListJobs, topic: "a.jobs", key: Some("k".into())) => READ,
         ReadJobLog(ReadJobLog, topic: "a.jobs") => READ,
         ReportJob(ReportJob, topic: "a.jobs", group: "g") => work,
+        StoreSteps(StoreSteps, topic: "a.jobs", group: "g", lease: Some(wire::LeaseRef::default())) => work,
+        ReadSteps(ReadSteps, topic: "a.jobs") => READ,
         ConfigureQueue(ConfigureQueue, topic: "a.jobs") => ADMIN,
         ChangeSchedule(ChangeSchedule, name: "yearly", change: Change::Paused(true)) => ADMIN,
         ChangeSchedule(ChangeSchedule, name: "yearly", change: yearly()) => &[&[ROLE]],

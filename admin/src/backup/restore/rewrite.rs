@@ -116,7 +116,11 @@ impl<'a> Rewriter<'a> {
                 // The timeout starts over, like the jobs that the follow-up waits for.
                 JobOption::AfterTimeout => {}
                 // These mean the same in any queue.
-                JobOption::Priority | JobOption::InOrder | JobOption::Needs | JobOption::AppVersion => {}
+                JobOption::Priority
+                | JobOption::InOrder
+                | JobOption::Needs
+                | JobOption::AppVersion
+                | JobOption::RerunSteps => {}
             }
         }
         if let Some(stamp) = stamp.filter(|stamp| stamp.share != 0 && !has_fairness_key) {

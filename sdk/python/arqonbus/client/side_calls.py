@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NoReturn, cast
 from .. import _core
 from .._core import NewEvent, Receipt
 from ..errors import Invalid
+from ..runtime.context import running_step
 from ..runtime.locks import new_lock
 from ..runtime.threads import starters
 from .call_log import Position
@@ -66,8 +67,8 @@ class Caller:
 
 
 def caller_of(client: object) -> Caller | None:
-    """`None` outside a handler, and once the job has its result."""
-    executions = executions_of(client) or starters()
+    """`None` outside a handler, once the job has its result, and in a step, whose own call is recorded instead."""
+    executions = () if running_step.get() else executions_of(client) or starters()
     if not executions or not _is_recorded.get() or executions[0].has_returned or executions[0].has_result:
         return None
     return Caller(executions)

@@ -27,12 +27,14 @@ from .options import TaskOptions, check
 from .release import apply_when_live
 from .running import THREAD_COUNT, Replays, open_run, prepare
 from .setups import Setup, Setups, key_of
+from .step import Step
 from .takeover import take_over_when_alone
 from .task import Task
 
 P = ParamSpec("P")
 R = TypeVar("R")
 SetupT = TypeVar("SetupT", bound=Setup)
+StepT = TypeVar("StepT", bound=Callable[..., Any])
 AroundT = TypeVar("AroundT", bound=Around)
 
 DRAIN = 20.0
@@ -107,6 +109,7 @@ class App:
 
         self._connect: Callable[[], BusClient] = connect
         self.tasks: dict[str, Task[..., Any, Any]] = {}
+        self._steps: dict[str, Step] = {}
         self._clients: dict[int, BusClient] = {}
         """By process."""
         self._queues: dict[str, Topic] = {}
@@ -159,6 +162,27 @@ class App:
             self.tasks[task.name] = task
             self._replace_running(task)
             return task
+
+        return decorate if function is None else decorate(function)
+
+    @overload
+    def step(self, function: StepT, /) -> StepT: ...
+    @overload
+    def step(self, /, *, name: str | None = None, replay_safe: bool = False) -> Callable[[StepT], StepT]: ...
+
+    def step(self, function: Any = None, /, *, name: str | None = None, replay_safe: bool = False) -> Any:
+        """Decorates a function whose result a job stores, so that its next attempt or a replay does not run it again.
+
+        With `replay_safe=True`, it has no side effects, and a replay runs it if its arguments or its code have changed.
+        It never inherits that from the app. Outside a worker, and in a set-up, it is a plain function.
+        """
+
+        def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+            step = Step(function, name, replay_safe)
+            if (other := _path(self._steps.get(step.name, step).function)) != _path(function):
+                raise Invalid(f"name: {other} is already the step {step.name}; pass name=", "INVALID", field="name")
+            self._steps[step.name] = step
+            return step.wrapper()
 
         return decorate if function is None else decorate(function)
 

@@ -28,7 +28,7 @@ from ..client.pipelines import CancelledPipeline, Pipeline
 from ..client.resumption import Location, resume, retry_steps
 from ..errors import AccessDenied, BusError, OffsetOutOfRange
 from ..runtime.connection import logger
-from ..runtime.context import current
+from ..runtime.context import current, running_step
 from ..runtime.effects import scoped_job
 from ..runtime.locks import cached_property
 from ..runtime.waiting import run_blocking
@@ -418,6 +418,9 @@ class Origin:
         return _origins[execution]
 
     def next_id(self, content: str) -> str:
+        # The next attempt may not run the step, which must not shift the ids of the calls after it.
+        if (step := running_step.get()) and step.call:
+            content += step.call.scope.hex()
         with self._lock:
             self._counts[content] += 1
             return "child-" + _digest(f"{self.name} {content} {self._counts[content]}".encode())

@@ -146,6 +146,7 @@ class Handler:
         try:
             if type(value) not in codec.JSON_TYPES:
                 if isinstance(value, Call):
+                    execution.check_steps()
                     return value._hand_over(JobMessage._of(execution))
                 if isinstance(value, (TaskHandle, TaskMap)):
                     message = "result: to hand over, return `task.call(...)` or `task.join(...)`"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import accumulate
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Literal
 
 from ..capacity.member import Member, Share, share_of
@@ -19,6 +21,8 @@ from .handler import Handler
 from .options import Record, apply, check_attempts, subscribe_options
 from .origins import origin_of
 from .ownership import admit_unnamed
+from .reach import Reach
+from .step import STEP_ATTRIBUTE
 from .task import Task
 
 if TYPE_CHECKING:
@@ -30,6 +34,8 @@ Queues = Mapping[Task[..., Any, Any], ServedQueue]
 THREAD_COUNT, COROUTINE_COUNT = 4, 32
 TASK_COUNT_MAX = 200
 """Of a named app: the `APP_QUEUE_COUNT_MAX` of the bus."""
+STEPS_SIZE_MAX = 6 << 10
+"""The bytes that the declarations of steps may add to one registration."""
 
 
 def prepare(
@@ -66,6 +72,8 @@ def _queue(
 ) -> ServedQueue:
     app, handler = task.app, Handler(task)
     options = subscribe_options(task._options) | ({"replays": replays} if replays else {})
+    if "batch_size" in options and app._steps:
+        _refuse_steps(task)
     if "schedule" in task._options:
         try:
             task._signature.check_complete({})
@@ -101,6 +109,19 @@ def _queue(
     return ServedQueue(dict.fromkeys(schemas, subscription), share)
 
 
+def _refuse_steps(task: Task[..., Any, Any]) -> None:
+    for _, value in Reach(task.function, opaque=(Task,)):
+        if type(value) is FunctionType and (step := vars(value).get(STEP_ATTRIBUTE)):
+            message = f"batch_size: {task.name} calls the step {step.name}, but a step belongs to one job"
+            raise Invalid(message, "INVALID", field="batch_size")
+
+
+def _take_steps(declared: list[tuple[str, str, bool]]) -> list[tuple[str, str, bool]]:
+    """Removes as many as fit in one registration. A release compares any that are left with their recordings."""
+    sizes = accumulate(len(name) + len(code) + 10 for name, code, _ in declared)
+    return [declared.pop(0) for size in list(sizes) if size <= STEPS_SIZE_MAX]
+
+
 def _fields(task: Task[..., Any, Any], parallelism: int, declared: list[str]) -> dict[str, Any]:
     """The task's registration."""
     check_slot_count(parallelism)
@@ -121,12 +142,15 @@ def _fields(task: Task[..., Any, Any], parallelism: int, declared: list[str]) ->
 
 def open_run(app: App, queues: Queues, drain: Callable[[ServedQueue], float], *, is_background: bool) -> Run:
     """Registers the tasks, and starts leasing their jobs."""
+    steps = [step.declare() for step in app._steps.values()]
+    if steps:
+        app.bus._connection.core.require_steps(next(iter(queues)).topic).wait()
     run = Run(app.bus._connection, is_background=is_background)
     # With all queues of the app, a release can tell which workers are missing. One task of a process lists them.
     app_topics = ",".join(task.topic for task in app.tasks.values()) if app.name else ""
     try:
         for queue in queues.values():
-            fields = queue.default.registration.fields
+            fields = queue.default.registration.fields | {"steps": _take_steps(steps)}
             presence = run.client.register_operator(host=socket.gethostname(), app_topics=app_topics, **fields).wait()
             app_topics = ""
             run_blocking(run.serve(blocking, queue, presence, drain(queue)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import inspect
 import os
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -18,6 +18,22 @@ from typing import Any
 from .event_loop import entered_on_loop, run_on_loop
 
 Setup = Callable[[], object]
+
+_running: list[None] = []
+"""One item for each set-up or clean-up that is running in this process."""
+
+
+def is_running() -> bool:
+    return bool(_running)
+
+
+@contextmanager
+def _counted() -> Iterator[None]:
+    _running.append(None)
+    try:
+        yield
+    finally:
+        _running.pop()
 
 
 def key_of(hook: Callable[..., Any]) -> Hashable:
@@ -35,6 +51,7 @@ class Setups:
         self._process = os.getpid()
         self._done: dict[Hashable, tuple[Setup, ExitStack]] = {}
 
+    @_counted()
     def run(self, hooks: Mapping[Hashable, Setup]) -> None:
         """Runs those that are new or have been replaced."""
         for key, hook in hooks.items():
@@ -46,6 +63,7 @@ class Setups:
                 atexit.unregister(self._at_exit)
                 atexit.register(self._at_exit)
 
+    @_counted()
     def clean_up(self) -> None:
         """In reverse order. If one clean-up fails, the others still run."""
         atexit.unregister(self._at_exit)

@@ -15,12 +15,12 @@ from .. import _core
 from ..errors import Invalid
 from ..runtime.locks import cached_property
 from ..values import arrays, codec, tables
+from ..values.equality import check_equal
 from ..values.event import new_event
 from ..values.hints import is_subclass, origin_of, unaliased, union_members
 from ..values.tags import TaggedPayload
 from ..values.typed import ObjectReader, Reader, object_type
 from .calls import Call
-from .equality import check_equal
 
 Arguments = dict[str, Any]
 """By parameter name. `*args` is one list, and `**kwargs` are spread."""
@@ -64,6 +64,7 @@ class Signature:
         self._others_kind = dict.__class_getitem__((str, hints.get(self._keywords or "", Any)))
         self._others = Reader(self._others_kind, "")
         self._result = Reader(_final(hints.get("return", Any)), "result")
+        self.is_void = hints.get("return") is type(None)
 
     # Arguments
 
@@ -141,6 +142,11 @@ class Signature:
             return self._encode(arguments, "sparse")
         except Invalid:
             pass
+        return self._encode(arguments, "exact")
+
+    def encode_exactly(self, arguments: Arguments) -> bytes:
+        """Like `encode`, with all fields of models. The text then does not depend on how a value was built."""
+        self.check_complete(arguments)
         return self._encode(arguments, "exact")
 
     def _encode(self, arguments: Arguments, form: codec.Form) -> bytes:
@@ -256,8 +262,7 @@ class Signature:
     # Results
 
     def encode_result(self, value: Any) -> _core.NewEvent:
-        is_array = type(value) not in codec.JSON_TYPES and arrays.is_array(value)
-        if is_array and arrays.from_tensor(value).dtype.kind in "biufcV" and not hasattr(value, "mask"):
+        if type(value) not in codec.JSON_TYPES and arrays.is_raw(value):
             event = new_event(value, outcome="succeeded")
             check_equal(value, self._result.convert(arrays.from_tensor(value)), "result")
             return event

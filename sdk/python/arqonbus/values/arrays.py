@@ -44,6 +44,11 @@ def is_array(value: object) -> bool:
     return isinstance(value, (class_of("numpy", "ndarray"), class_of("torch", "Tensor")))
 
 
+def is_raw(value: object) -> bool:
+    """Whether the value is an array that a result carries as its bytes."""
+    return is_array(value) and from_tensor(value).dtype.kind in "biufcV" and not hasattr(value, "mask")
+
+
 def to_list(array: Any) -> Any:
     """Like `tolist`, which gives bare integers for times in nanoseconds."""
     dtype: Any = getattr(array, "dtype", None)

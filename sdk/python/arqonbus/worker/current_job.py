@@ -9,7 +9,7 @@ from ..runtime import threads
 from ..runtime.effects import EFFECTS_VARIABLE
 from ..runtime.process import is_child
 from ..runtime.signals import is_main_thread
-from .job import JobMessage, NoJob
+from .job import Execution, JobMessage, NoJob
 
 running_workers: WeakSet[object] = WeakSet()
 """Those of this process, or of the one that it was forked from."""
@@ -28,20 +28,23 @@ def current_job() -> JobMessage:
 
     Raises `NoJob` anywhere else in a worker, and in a task's child processes.
     """
+    advice = "call it in the task, and pass on what you need, such as job.has_effects or job.devices"
+    execution = current_execution("current_job()", advice)
+    return JobMessage({}) if execution is None else JobMessage._of(execution)
+
+
+def current_execution(what: str, advice: str) -> Execution | None:
+    """`None` outside a worker. Raises `NoJob`, with these texts, where `current_job` does."""
     if not (executions := threads.starters()):
         # The main thread of a test or a notebook may call tasks directly while a worker runs in the background.
-        if EFFECTS_VARIABLE in os.environ or (running_workers and (is_child() or not is_main_thread())):
-            raise _no_job("outside a task and the threads that it starts")
-        return JobMessage({})
-    first, origin = executions[0], threads.origin()
-    if first.run.process != os.getpid():
-        raise _no_job("in a child process")
-    if first.has_returned and origin != threads.Origin(executions, live_calls=None):
+        if EFFECTS_VARIABLE not in os.environ and not (running_workers and (is_child() or not is_main_thread())):
+            return None
+        where = "outside a task and the threads that it starts"
+    elif executions[0].run.process != os.getpid():
+        where = "in a child process"
+    elif executions[0].has_returned and threads.origin() != threads.Origin(executions, live_calls=None):
         # What outlives its task may be a service that now works for other jobs.
-        raise _no_job("after its task has returned")
-    return JobMessage._of(first)
-
-
-def _no_job(where: str) -> NoJob:
-    advice = "call it in the task, and pass on what you need, such as job.has_effects or job.devices"
-    return NoJob(f"current_job() was called {where}; {advice}", "NO_JOB")
+        where = "after its task has returned"
+    else:
+        return executions[0]
+    raise NoJob(f"{what} was called {where}; {advice}", "NO_JOB")

@@ -8,7 +8,7 @@ import time
 import traceback
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast, overload
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from .. import _core
 from ..client.call_log import CallLog
@@ -18,13 +18,14 @@ from ..errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, Leas
 from ..hardware.pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
 from ..runtime import threads
 from ..runtime.connection import WARNING_INTERVAL, logger
-from ..runtime.context import current
+from ..runtime.context import current, running_step
 from ..runtime.dispatcher import outcome
 from ..runtime.effects import Replay
 from ..runtime.locks import cached_property
 from ..runtime.waiting import Wait, blocking, run_blocking
 from ..values import arrays, codec, typed
 from ..values.event import EventOptions, JobOptions, Payload, Seconds, new_event, result_event, seconds
+from . import checkpoints
 from .logs import handler_frames, log_failure, log_raised
 from .offline import OfflineJob
 
@@ -150,6 +151,7 @@ class Execution:
     _has_published = False
     """Whether the handler has tried to publish a result."""
     _calls: CallLog | None = None
+    _steps: _core.Steps | None = None
 
     def __init__(self, run: Run, subscription: Subscription, job: _core.Attempt, claim: Claim | None) -> None:
         self.run = run
@@ -188,6 +190,19 @@ class Execution:
     def calls(self) -> CallLog:
         """Created on first use, since most jobs make no side call."""
         return self._calls or cast(CallLog, vars(self).setdefault("_calls", CallLog()))
+
+    @property
+    def steps(self) -> _core.Steps:
+        """Created on first use, too."""
+        if self.subscription.batch_size:
+            raise Invalid("a batch cannot record steps or checkpoints, which belong to one job", "INVALID", field="step")
+        self._steps = self._steps or self.job.steps()
+        return self._steps
+
+    def check_steps(self) -> None:
+        """Raises if a step has failed the job, although the handler has caught that."""
+        if self._steps is not None:
+            self._steps.check()
 
     def _record_calls(self) -> None:
         if self._calls is not None:
@@ -462,6 +477,32 @@ class MessageBase(Reporting):
         for execution in (own, *threads.starters()):
             execution.has_seen_stop = True
         return True
+
+    @property
+    def restored(self) -> Any:
+        """What an earlier attempt last passed to `checkpoint`, or `None`."""
+        own = self._execution
+        return checkpoints.decode(own.steps.restored().wait()) if isinstance(own, Execution) else None
+
+    def checkpoint(self, value: object) -> None:
+        """Stores the state of a long job for its next attempt, and returns once it is fsynced on a quorum."""
+        run_blocking(self._checkpoint(blocking, value))
+
+    async def checkpoint_async(self, value: object) -> None:
+        """Like `checkpoint`, without blocking the event loop."""
+        await self._checkpoint(outcome, value)
+
+    async def _checkpoint(self, wait: Wait, value: object) -> None:
+        encoded = checkpoints.encode(value)
+        if isinstance(self._execution, Execution):
+            await wait(self._execution.steps.checkpoint(encoded))
+
+    @property
+    def idempotency_key(self) -> str:
+        """In a step: a UUID that is the same whenever this call of it runs again. Pass it to an outside service."""
+        if (step := running_step.get()) is None:
+            raise Invalid("idempotency_key belongs to a step; read it inside one", "INVALID", field="idempotency_key")
+        return str(uuid4()) if step.call is None else step.call.idempotency_key
 
     def __repr__(self) -> str:
         return f"JobMessage({self._execution}, attempt={self.attempt})"

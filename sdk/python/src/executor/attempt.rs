@@ -15,7 +15,7 @@ use arqon_sdk::{
 };
 use pyo3::prelude::*;
 
-use super::queue::Served;
+use super::{Steps, queue::Served};
 use crate::{
     event::{Event, NewEvent},
     gateway::Rig,
@@ -121,6 +121,11 @@ impl Attempt {
         let rig = self.held.get()?.rig.clone().map(|served| served as Arc<dyn Rig>);
         let request = async move { attempt.ok_or(Error::LeaseLost)?.job().fire(worst_case, repeatable).await };
         Pulse::request(request, rig, silence)
+    }
+
+    fn steps(&self, py: Python<'_>) -> PyResult<Steps> {
+        let attempt = self.inner()?.ok_or_else(|| crate::error::exception_for(py, &Error::LeaseLost))?;
+        Ok(Steps::new(attempt.job().steps().clone()))
     }
 
     fn set_calls(&self, header: String) -> PyResult<()> {

@@ -240,6 +240,8 @@ mod tests {
         "ListSchedules",
         "ReadJobLog",
         "ReportJob",
+        "StoreSteps",
+        "ReadSteps",
         "DescribeTopic",
         "Fetch",
         "FetchPolicy",

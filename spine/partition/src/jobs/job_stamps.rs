@@ -356,6 +356,19 @@ fn with_holds(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>
     (is_of_queue(replica) || !stamp.holds.is_empty()).then_some(stamp)
 }
 
+/// Checks the artifacts that a value of a recorded step references, and returns what must be retained for it.
+pub(super) fn holds_of_value(
+    replica: &Replica,
+    value: &RecordRef<'_>,
+    session: &Session,
+) -> Result<Vec<ArtifactHold>, Error> {
+    check_artifacts(replica, value, Some(session)).map_err(Invalid::Job)?;
+    if value.header(LARGE_PAYLOAD_HEADER).is_some() {
+        check_large_payload(replica, value, false).map_err(Invalid::Job)?;
+    }
+    Ok(with_holds(replica, value, None).unwrap_or_default().holds)
+}
+
 fn check_artifacts(replica: &Replica, record: &RecordRef<'_>, session: Option<&Session>) -> Result<(), BadJobHeader> {
     named_artifacts(record.headers())?.iter().try_for_each(|name| check_artifact(replica, name, session))
 }

@@ -66,7 +66,16 @@ impl PolicyGate {
             return None;
         }
         let policies = self.policies_to_enforce(batch, &request.judged_by);
-        let schemas = SchemaCheck::new(replica, author, &request.outcomes);
+        self.start_with(batch, policies, SchemaCheck::new(replica, author, &request.outcomes))
+    }
+
+    fn start_with(
+        &self,
+        batch: &Batch,
+        policies: Vec<Arc<PolicyState>>,
+        schemas: Option<SchemaCheck>,
+    ) -> Option<Evaluation> {
+        let replica = &self.replica;
         if policies.is_empty() && schemas.is_none() {
             return None;
         }
@@ -128,9 +137,20 @@ impl PolicyGate {
     /// # Errors
     /// POLICY_BLOCKED with the offending events.
     pub(crate) async fn evaluate_outputs(&self, batch: Batch) -> Result<Batch, Error> {
+        self.replica.services.require_usable_metadata()?;
+        self.conclude(self.start(&batch, Author::Edge, &Produce::default()), batch).await
+    }
+
+    /// Like [`Self::evaluate_outputs`], for the values of recorded steps. The topic's schemas describe only its jobs.
+    pub(crate) async fn evaluate_step_values(&self, batch: Batch) -> Result<Batch, Error> {
+        self.replica.services.require_usable_metadata()?;
+        self.conclude(self.start_with(&batch, self.policies_to_enforce(&batch, ""), None), batch).await
+    }
+
+    /// Waits for an evaluation, and records its verdicts.
+    async fn conclude(&self, evaluation: Option<Evaluation>, batch: Batch) -> Result<Batch, Error> {
         let replica = &self.replica;
-        replica.services.require_usable_metadata()?;
-        let Some(evaluation) = self.start(&batch, Author::Edge, &Produce::default()) else { return Ok(batch) };
+        let Some(evaluation) = evaluation else { return Ok(batch) };
         match self.finish(evaluation, batch.clone()).await {
             Ok((verdict, verdicts)) => {
                 replica.services.record_verdicts(&replica.topic.tenant, verdicts);

@@ -32,7 +32,9 @@ use super::{
         describe::{describe, unfired},
         ends,
         explain::WaitingJob,
-        job_log, steps,
+        job_log, recorded_steps,
+        step_writes::StepWrite,
+        steps,
     },
     requests::{
         AddGroup, Cancel, DeleteGroup, Labels, Pause, PollKind, Presence, Request, Settle, SettleKind, WorkReply,
@@ -43,7 +45,7 @@ use super::{
 use crate::{
     Replica,
     error::{overloaded, unknown_outcome},
-    jobs::job_stamps::read_job_stamp,
+    jobs::{job_stamps::read_job_stamp, step_values::CheckedSteps},
     live_jobs::WorkerVersion,
     log::records::read_record,
     metrics::add,
@@ -490,15 +492,40 @@ impl QueueHandle {
         if size > size_max {
             return Err(invalid("log", format_args!("log has {size} bytes, the limit for one request is {size_max}")));
         }
-        // The state forgets where a scheduled job was published once its live run has ended.
-        let end = self.replica.group.readable().borrow().next_offset.0;
-        let first = match request.lease.filter(|lease| request.group.starts_with(REPLAY_GROUP) && lease.offset < end) {
-            Some(lease) => read_job_stamp(&self.replica, lease.offset).await?.origin.map(|origin| origin.first),
-            None => None,
-        };
+        let first = self.original_offset(&request.group, request.lease.unwrap_or_default().offset).await?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Report(request, first, reply))?;
         self.outcome(response).await
+    }
+
+    /// Where the job that `group` has leased at `offset` was published.
+    async fn original_offset(&self, group: &str, offset: u64) -> Result<u64, Error> {
+        // The state forgets that once the job's live run has ended.
+        if group.starts_with(REPLAY_GROUP) && offset < self.replica.group.readable().borrow().next_offset.0 {
+            return Ok(read_job_stamp(&self.replica, offset).await?.origin.map_or(offset, |origin| origin.first));
+        }
+        Ok(self.replica.machine.lock().state.jobs().original_offset(offset).unwrap_or(offset))
+    }
+
+    /// See [`wire::StoreSteps`].
+    ///
+    /// # Errors
+    /// LEASE_LOST; otherwise as [`Self::ack`].
+    pub(crate) async fn store_steps(&self, request: wire::StoreSteps, checked: CheckedSteps) -> Result<(), Error> {
+        self.require_queue()?;
+        let job = self.original_offset(&request.group, request.lease.unwrap_or_default().offset).await?;
+        let (reply, response) = oneshot::channel();
+        self.send(Request::StoreSteps(Box::new(StepWrite { request, checked, job, reply })))?;
+        self.outcome(response).await
+    }
+
+    /// See [`wire::ReadSteps`].
+    ///
+    /// # Errors
+    /// As [`Self::describe_job`].
+    pub(crate) async fn read_steps(&self, request: &wire::ReadSteps) -> Result<wire::StepPage, Error> {
+        self.require_queue()?;
+        recorded_steps::read(&self.replica, request).await
     }
 
     /// Reads the reports of a job. See [`wire::ReadJobLog`].

@@ -5,6 +5,8 @@
 //!   explain.rs   why a job waits            reports.rs  stores progress and logs
 //!   ends.rs      whether a job has ended    job_log.rs  reads them
 //!   held.rs      the leases of one worker   steps.rs    jobs as steps of pipelines
+//!
+//!   step_writes.rs  stores the steps that a job records    recorded_steps.rs  reads them
 //! ```
 
 pub(super) mod describe;
@@ -13,5 +15,7 @@ pub(super) mod explain;
 pub(super) mod held;
 pub(super) mod job_log;
 pub(super) mod listing;
+pub(super) mod recorded_steps;
 pub(super) mod reports;
+pub(super) mod step_writes;
 pub(super) mod steps;

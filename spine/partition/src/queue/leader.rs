@@ -21,7 +21,7 @@ use super::{
     dispatch::earlier,
     ending::{cancel::Cancellations, finalizer::Finalizer, notices::Notices},
     entry::InFlightEntry,
-    inspection::reports::Reports,
+    inspection::{reports::Reports, step_writes::StepWrites},
     leases::{receipts::Undelivered, settle::Settlements, timers::Timers},
     requests::Request,
     rig::{RigKeeper, is_lost_pulse_due},
@@ -53,6 +53,7 @@ pub(crate) struct QueueLeader<'a> {
     spans: AttemptSpans<'a>,
     granter: Granter<'a>,
     reports: Reports,
+    step_writes: StepWrites,
     settlements: Settlements<'a>,
     admin: AdminRequests<'a>,
     cancellations: Cancellations<'a>,
@@ -83,6 +84,7 @@ impl<'a> QueueLeader<'a> {
             spans: AttemptSpans::new(replica),
             granter: Granter::new(replica),
             reports: Reports::default(),
+            step_writes: StepWrites::default(),
             settlements: Settlements::new(replica),
             admin: AdminRequests::new(replica),
             cancellations: Cancellations::new(replica),
@@ -209,6 +211,7 @@ impl<'a> QueueLeader<'a> {
             Request::AddGroup(group) => self.granter.new_groups.push(group),
             Request::Cancel(cancel) => self.cancellations.push(cancel),
             Request::Report(request, first, reply) => self.reports.push(request, first, reply),
+            Request::StoreSteps(write) => self.step_writes.push(*write),
             Request::Explain(job, reply) => {
                 drop(reply.send(self.granter.explain(&job, &self.timers, self.rig.as_ref())))
             }
@@ -268,6 +271,7 @@ impl<'a> QueueLeader<'a> {
         let unknown = unknown_outcome("another leader took over");
         self.cancellations.fail_all(&unknown);
         self.reports.fail_all(&unknown);
+        self.step_writes.fail_all(&unknown);
         self.rig.iter_mut().for_each(|rig| rig.fail_all(&unknown));
         self.granter.reject_workers(&error);
     }

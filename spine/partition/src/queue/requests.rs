@@ -19,7 +19,7 @@ use tokio::{sync::oneshot, time::Instant};
 use super::{
     dispatch::split::Side,
     ending::notices::Recipient,
-    inspection::{explain::WaitingJob, reports::ReportReply},
+    inspection::{explain::WaitingJob, reports::ReportReply, step_writes::StepWrite},
     leases::receipts::Receipt,
     rig::{RigReply, RigRequest},
 };
@@ -216,8 +216,9 @@ pub(crate) enum Request {
     Pause(Pause),
     Cancel(Cancel),
     AddGroup(AddGroup),
-    /// With the original offset of a replayed job that was rewritten.
-    Report(Box<wire::ReportJob>, Option<u64>, ReportReply),
+    /// With the job's original offset.
+    Report(Box<wire::ReportJob>, u64, ReportReply),
+    StoreSteps(Box<StepWrite>),
     /// Answered with why each group is not running the job. Dropped when this replica does not lead.
     Explain(WaitingJob, oneshot::Sender<Vec<(String, wire::JobWait)>>),
     Rig(Box<RigRequest>, RigReply),
@@ -317,6 +318,7 @@ impl Request {
             Self::Cancel(cancel) => drop(cancel.reply.send(Err(cause))),
             Self::Rig(_, reply) => drop(reply.send(Err(cause))),
             Self::Report(.., reply) => drop(reply.send(Err(cause))),
+            Self::StoreSteps(write) => drop(write.reply.send(Err(cause))),
             Self::PollNotices(..)
             | Self::Explain(..)
             | Self::ObserveCanary(..)

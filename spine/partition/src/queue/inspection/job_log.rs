@@ -87,7 +87,9 @@ async fn scan(
         for entry in entries.iter().filter(|entry| entry.header.kind == BatchKind::Control) {
             let has_news =
                 |report: &wire::JobReport| !report.log.is_empty() || report.progress.is_some() || report.log_full;
-            for report in reports_in(entry)?.into_iter().filter(|report| is_wanted(report) && has_news(report)) {
+            for report in
+                jobs_command_in(entry)?.reports.into_iter().filter(|report| is_wanted(report) && has_news(report))
+            {
                 size += report.encoded_len();
                 page.reports.push(report);
             }
@@ -96,7 +98,8 @@ async fn scan(
     Ok(())
 }
 
-fn reports_in(entry: &Batch) -> Result<Vec<wire::JobReport>, Error> {
-    let record = wire::ControlRecord::decode(&entry.records[..]).map_err(|cause| error(ErrorKind::Internal, cause))?;
-    Ok(record.jobs.map(|jobs| jobs.reports).unwrap_or_default())
+pub(super) fn jobs_command_in(entry: &Batch) -> Result<wire::JobsCommand, Error> {
+    let record =
+        wire::ControlRecord::decode(entry.records.clone()).map_err(|cause| error(ErrorKind::Internal, cause))?;
+    Ok(record.jobs.unwrap_or_default())
 }

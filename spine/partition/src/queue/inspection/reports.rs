@@ -23,12 +23,12 @@ pub(crate) type ReportReply = oneshot::Sender<Result<wire::JobReported, Error>>;
 /// The reports that are not committed yet.
 #[derive(Default)]
 pub(crate) struct Reports {
-    queued: VecDeque<(Box<wire::ReportJob>, Option<u64>, ReportReply)>,
+    queued: VecDeque<(Box<wire::ReportJob>, u64, ReportReply)>,
     in_flight: Vec<(wire::JobReported, ReportReply)>,
 }
 
 impl Reports {
-    pub(crate) fn push(&mut self, request: Box<wire::ReportJob>, first: Option<u64>, reply: ReportReply) {
+    pub(crate) fn push(&mut self, request: Box<wire::ReportJob>, first: u64, reply: ReportReply) {
         if self.queued.len() >= QUEUED_COUNT_MAX {
             return drop(reply.send(Err(overloaded("too many progress reports are waiting to be stored"))));
         }
@@ -43,11 +43,10 @@ impl Reports {
         {
             let now_ms = replica.services.now_ms();
             let earlier = entry.record.jobs.as_ref().map_or(&[][..], |jobs| &jobs.reports);
-            let Some(mut report) = to_report(&replica.machine.lock().state, earlier, *request, now_ms) else {
+            let Some(report) = to_report(&replica.machine.lock().state, earlier, *request, first, now_ms) else {
                 let _ = reply.send(Err(error(ErrorKind::LeaseLost, "the job's lease has ended")));
                 continue;
             };
-            report.first = first.unwrap_or(report.first);
             // Even a repeated report waits for this entry, which may hold the original.
             self.in_flight.push((wire::JobReported { log_full: report.log_full }, reply));
             size += prost::Message::encoded_len(&report);
@@ -74,6 +73,7 @@ fn to_report(
     state: &PartitionState,
     earlier: &[wire::JobReport],
     request: wire::ReportJob,
+    first: u64,
     time_ms: u64,
 ) -> Option<wire::JobReport> {
     let wire::ReportJob { group, queue_id, lease, progress, log, log_start, .. } = request;
@@ -93,7 +93,7 @@ fn to_report(
     };
     Some(wire::JobReport {
         offset,
-        first: state.jobs().original_offset(offset).unwrap_or(offset),
+        first,
         attempt: delivery.saturating_sub(lease.history.unstarted()),
         delivery,
         worker: lease.owner.worker.clone(),

@@ -33,6 +33,7 @@ impl QueueLeader<'_> {
         let loaded = self.granter.preload(&mut self.timers).await;
         // A report needs its lease, and a worker's ack or renewal wins against an expiry.
         self.reports.add_to(self.replica, &mut entry);
+        self.step_writes.add_to(self.replica, &mut entry);
         let lingers = self.may_acks_linger(now);
         if !lingers {
             self.settlements.add_to(&mut entry, &mut self.timers, &mut self.rig, now);

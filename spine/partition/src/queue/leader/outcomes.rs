@@ -41,6 +41,7 @@ impl QueueLeader<'_> {
             let _ = pause.reply.send(Ok(()));
         }
         self.reports.respond(Ok(()));
+        self.step_writes.respond(Ok(()));
         self.rig.iter_mut().for_each(RigKeeper::on_applied);
         let commands = in_flight.record.queue.into_iter().zip(in_flight.waiters).zip(outcome.commands);
         for ((command, waiter), outcome) in commands {
@@ -103,6 +104,7 @@ impl QueueLeader<'_> {
         }
         self.cancellations.fail_all(&error);
         self.reports.respond(Err(&error));
+        self.step_writes.respond(Err(&error));
         self.rig.iter_mut().for_each(|rig| rig.fail_all(&error));
         for waiter in in_flight.waiters {
             match waiter {

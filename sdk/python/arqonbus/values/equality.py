@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any
 
 from ..errors import Invalid
-from ..values import arrays, codec, tables
+from . import arrays, codec, tables
 
 
 def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) -> None:
