@@ -14,6 +14,7 @@ pub(crate) mod pipeline;
 pub(crate) mod queue;
 pub(crate) mod replayed_members;
 pub(crate) mod results;
+pub(crate) mod step_list;
 pub(crate) mod steps;
 pub(crate) mod version_pin;
 mod waiters;

@@ -101,8 +101,10 @@ pub use jobs::{
     joined::{JoinedOutcome, JoinedOutcomes},
     listing::{JobFilter, JobPage},
     log::JobLog,
+    options::RerunSteps,
     parent::Parent,
     pipeline::Skipped,
+    step_list::{ListedStep, StepList},
     steps::JobSteps,
     version_pin::VersionPin,
 };

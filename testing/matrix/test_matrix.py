@@ -185,8 +185,9 @@ def test_every_kind_and_path_has_its_cells():
 
 def test_every_job_option_has_a_kind():
     options = {option["header"] for option in json.loads((ROOT / "proto/job-options.json").read_text())}
-    # The two retry paths cover the link of a retry.
-    assert options - {"arqonbus-retry-of"} == {f"arqonbus-{name}" for kind in KINDS.values() for name in kind.headers}
+    # Only retries have these. The two retry paths cover the link, and the Python SDK's tests the other.
+    options -= {"arqonbus-retry-of", "arqonbus-rerun-steps"}
+    assert options == {f"arqonbus-{name}" for kind in KINDS.values() for name in kind.headers}
 
 
 def test_the_manual_lists_the_refused_cells():

@@ -1,6 +1,9 @@
 //! The lineage tree of an event: its causes above it, and everything derived from it below.
 
-use arqon_sdk::Client;
+use std::collections::{BTreeMap, BTreeSet};
+
+use arqon_proto::TopicClass;
+use arqon_sdk::{Client, ListedStep};
 use futures_util::future::try_join_all;
 
 use super::children::Children;
@@ -18,6 +21,8 @@ pub struct Tree {
     /// Whether this is the event that the trace started from.
     pub is_requested: bool,
     pub effects: Vec<Tree>,
+    /// The recorded steps of a job, without their values. See [`Tree::add_steps`].
+    pub steps: Vec<ListedStep>,
     /// Explanations of what is missing from the tree.
     notes: Vec<String>,
 }
@@ -25,7 +30,7 @@ pub struct Tree {
 impl Tree {
     /// A tree with only the requested event.
     pub fn new(event: Event) -> Self {
-        Self { event, is_requested: true, effects: Vec::new(), notes: Vec::new() }
+        Self { event, is_requested: true, effects: Vec::new(), steps: Vec::new(), notes: Vec::new() }
     }
 
     fn of(event: Event) -> Self {
@@ -123,6 +128,32 @@ impl Tree {
         let more = tree.event.cause_position();
         tree.notes.extend(more.map(|cause| format!("stopped after {DEPTH_MAX} levels; trace {cause} to see more")));
         tree
+    }
+
+    /// Adds the recorded steps of the tree's jobs. [`Tree::notes`] names the queues whose steps cannot be read.
+    pub async fn add_steps(&mut self, client: &Client) {
+        let mut queues = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut unvisited = vec![&mut *self];
+        while let Some(Self { event, effects, steps, .. }) = unvisited.pop() {
+            let EventPosition { topic, partition, offset } = &event.position;
+            if TopicClass::of(topic) == TopicClass::Jobs {
+                queues.entry((topic.clone(), *partition)).or_default().insert(*offset, steps);
+            }
+            unvisited.extend(effects);
+        }
+        let mut notes = Vec::new();
+        for ((topic, partition), mut jobs) in queues {
+            let offsets = BTreeSet::from_iter(jobs.keys().copied());
+            match client.list_steps((&topic, partition), &offsets, false).await {
+                Ok(mut lists) => {
+                    for (offset, steps) in &mut jobs {
+                        **steps = lists.remove(offset).unwrap_or_default().calls;
+                    }
+                }
+                Err(error) => notes.push(format!("the recorded steps in {topic}/{partition} cannot be read: {error}")),
+            }
+        }
+        self.notes.extend(notes);
     }
 
     /// What is missing from the tree, and why.

@@ -9,6 +9,7 @@ pub(super) mod replayed;
 mod results;
 mod retry;
 mod show;
+pub(super) mod steps;
 
 use arqon_admin::trace::EventPosition;
 use arqon_sdk::{Client, JobHandle, wire};
@@ -25,7 +26,7 @@ pub enum JobCommand {
         arqon job list demo.jobs --state failed,dead --since 2h --where 'data.model == \"small\"'\n\n\
         It scans until it has --limit jobs or none is left. If there may be more, it ends with a cursor.")]
     List(list::ListArgs),
-    /// Show a job's state: what it is waiting for, its worker, its progress, its failed attempts and its result
+    /// Show a job's state: what it is waiting for, its worker, its progress, its failed attempts, its recorded steps and its result
     #[command(after_help = "Examples:\n  arqon job show demo.jobs/0/17\n  arqon job show demo.jobs --id order-17\n\n\
         `arqon publish --json` prints the job's topic, partition and offset.")]
     Show(show::ShowArgs),

@@ -25,7 +25,7 @@ const LIMIT_DEFAULT: u32 = 1_000;
     arqon trace input.audio/0/17 --format dot | dot -Tsvg > trace.svg\n  arqon trace --operator nvm@1.3.0 --since 2h\n  \
     arqon trace --calibration cal-2026-01 --json\n\n\
     The requested event is marked with *. Each time shown is the delay since the event's cause was\n\
-    written. Tracing uses the current circuit definitions.\n\n\
+    written; for a recorded step, since its job was. Tracing uses the current circuit definitions.\n\n\
     --calibration, --instrument and --commit list the retained results that state all the given values,\n\
     marked with *, and every event derived from them, also by deleted circuits. This reads each topic\n\
     once. The exit code is 1 if a topic could not be searched; gaps from retention are only reported.")]
@@ -107,6 +107,7 @@ pub async fn trace(args: TraceArgs) -> Result<(), Failure> {
     if !args.down {
         tree = tree.with_causes(&client).await;
     }
+    tree.add_steps(&client).await;
     for note in tree.notes() {
         eprintln!("arqon: {note}");
     }

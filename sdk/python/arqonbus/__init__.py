@@ -21,6 +21,7 @@ from .client.pipelines import CancelledPipeline, Pipeline, PipelineStep
 from .client.queues import QueueChange, QueueSettings
 from .client.reports import JobProgress
 from .client.schedules import Schedule
+from .client.steps import JobSteps, RecordedStep
 from .client.streams import (
     AsyncStreamWriter,
     StreamChunk,
@@ -126,6 +127,7 @@ __all__ = [
     "JobProgress",
     "JobReport",
     "JobState",
+    "JobSteps",
     "Join",
     "JoinedJob",
     "LeaseLost",
@@ -147,6 +149,7 @@ __all__ = [
     "QueueSettings",
     "QuotaExceeded",
     "Receipt",
+    "RecordedStep",
     "Replay",
     "Retry",
     "Schedule",

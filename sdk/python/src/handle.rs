@@ -81,6 +81,19 @@ impl JobHandle {
         Ok(Pending::new(async move { job.describe().await.map(JobState::from) }))
     }
 
+    fn steps(&self, with_values: bool) -> PyResult<Pending> {
+        let job = self.0.get()?.clone();
+        Ok(Pending::new(async move {
+            let mut steps = job.list_steps(with_values).await?;
+            for step in steps.calls.iter_mut().chain(&mut steps.checkpoint) {
+                for value in step.arguments.iter_mut().chain(&mut step.value) {
+                    *value = job.resolve_payload(std::mem::take(value)).await?;
+                }
+            }
+            Ok(StepList::from(steps))
+        }))
+    }
+
     fn cancel(&self, reason: String) -> PyResult<Pending> {
         let job = self.0.get()?.clone();
         Ok(Pending::new(async move { job.cancel(reason).await }))
@@ -214,6 +227,53 @@ impl From<wire::JobDescription> for JobState {
             wait_message: known.wait.map(|wait| wait.message),
             latest_run: known.latest_run,
             retry_of: known.retry_of,
+        }
+    }
+}
+
+/// The fields of Python's `JobSteps`.
+#[derive(IntoPyObject)]
+pub struct StepList {
+    calls: Vec<ListedStep>,
+    checkpoint: Option<ListedStep>,
+    has_values: bool,
+}
+
+/// The fields of Python's `RecordedStep`, with values that are not decoded yet.
+#[derive(IntoPyObject)]
+struct ListedStep {
+    name: String,
+    state: &'static str,
+    replay_safe: bool,
+    group: String,
+    attempt: u32,
+    worker: String,
+    time_ms: u64,
+    run_seconds: Option<f64>,
+    arguments: Option<Event>,
+    value: Option<Event>,
+    error: Option<String>,
+}
+
+impl From<arqon_sdk::StepList> for StepList {
+    fn from(steps: arqon_sdk::StepList) -> Self {
+        let fields = |step: arqon_sdk::ListedStep| ListedStep {
+            name: step.name,
+            state: step.state,
+            replay_safe: step.replay_safe,
+            group: step.group,
+            attempt: step.attempt,
+            worker: step.worker,
+            time_ms: step.time_ms,
+            run_seconds: step.run_us.map(|run_us| run_us as f64 / 1e6),
+            arguments: step.arguments.map(Event::from),
+            value: step.value.map(Event::from),
+            error: step.error,
+        };
+        Self {
+            calls: steps.calls.into_iter().map(fields).collect(),
+            checkpoint: steps.checkpoint.map(fields),
+            has_values: steps.has_values,
         }
     }
 }

@@ -19,7 +19,7 @@ use roaring::RoaringTreemap;
 use tokio::sync::Mutex;
 
 use self::row::{Columns, Row};
-use crate::{client::Client, pending::Pending, process::ProcessLocal};
+use crate::{client::Client, handle::StepList, pending::Pending, process::ProcessLocal};
 
 const FETCH_SIZE: u32 = 1 << 20;
 /// A chunk of jobs ends at this count or payload size, and so does a batch of rows.
@@ -37,6 +37,15 @@ impl History {
         Ok(Pending::new(async move {
             let history = PartitionHistory::open(client, &topic, partition, since_ms, until_ms).await?;
             Ok(Self(ProcessLocal::new(Arc::new(Mutex::new(history)))))
+        }))
+    }
+
+    #[staticmethod]
+    fn steps(client: &Client, topic: String, partition: u32, jobs: Vec<u64>) -> PyResult<Pending> {
+        let client = client.inner()?.clone();
+        Ok(Pending::new(async move {
+            let lists = client.list_steps((&topic, partition), &jobs.into_iter().collect(), true).await?;
+            Ok(BTreeMap::from_iter(lists.into_iter().map(|(job, steps)| (job, StepList::from(steps)))))
         }))
     }
 

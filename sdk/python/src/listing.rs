@@ -177,8 +177,10 @@ impl FailedJobs {
         Ok(self.0.get()?.filter_error().map(str::to_owned))
     }
 
-    fn retry(&self, live: bool) -> PyResult<Pending> {
-        let failed = self.0.get()?.clone().live(live);
+    #[pyo3(signature = (live, rerun_steps = "safe"))]
+    fn retry(&self, live: bool, rerun_steps: &str) -> PyResult<Pending> {
+        let rerun_steps = rerun_steps.parse().map_err(|problem| crate::error::invalid("rerun_steps", problem))?;
+        let failed = self.0.get()?.clone().live(live).rerun_steps(rerun_steps);
         Ok(Pending::new(async move { failed.retry().await }))
     }
 }

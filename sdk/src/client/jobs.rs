@@ -1,9 +1,12 @@
 //! Listing and finding jobs.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::Client;
 use crate::{
     error::Error,
     event::Event,
+    jobs::step_list::StepList,
     jobs::{
         handle::JobHandle,
         listing::{self, JobFilter, JobPage},
@@ -60,5 +63,19 @@ impl Client {
     /// No permission to read the artifacts topic, `TARGET_NOT_FOUND` if the artifact was deleted, or a timeout.
     pub async fn resolve_payload(&self, event: Event) -> Result<Event, Error> {
         large_payload::resolve(self.router().clone(), event).await
+    }
+
+    /// Like [`JobHandle::list_steps`] for many jobs of a partition, by their original offsets. It reads up to 1,024 jobs
+    /// per request, and leaves out those without steps.
+    ///
+    /// # Errors
+    /// No permission to read the queue or its results, or a timeout.
+    pub async fn list_steps(
+        &self,
+        (topic, partition): (&str, u32),
+        jobs: &BTreeSet<u64>,
+        with_values: bool,
+    ) -> Result<BTreeMap<u64, StepList>, Error> {
+        self.job_at(topic, partition, 0)?.list_steps_of(jobs, with_values).await
     }
 }

@@ -21,6 +21,7 @@ use crate::{
     event::{NewEvent, TOMBSTONE_HEADER},
     jobs::listing,
     jobs::listing::JobFilter,
+    jobs::options::RerunSteps,
     jobs::pipeline::{Location, Skipped, location_of},
 };
 
@@ -38,6 +39,7 @@ pub struct FailedJobs {
     skipped: Skipped,
     refire: bool,
     live: bool,
+    rerun_steps: RerunSteps,
     /// Cancelled and expired runs. Their delay may not have passed, and their expiry time still applies.
     timed: BTreeSet<Location>,
     filter_error: Option<String>,
@@ -306,7 +308,16 @@ impl Client {
 
 impl FailedJobs {
     pub(super) fn new(client: Client, filter_error: Option<String>, skipped: Skipped) -> Self {
-        Self { client, phases: Vec::new(), skipped, refire: false, live: false, timed: BTreeSet::new(), filter_error }
+        Self {
+            client,
+            phases: Vec::new(),
+            skipped,
+            refire: false,
+            live: false,
+            rerun_steps: RerunSteps::Safe,
+            timed: BTreeSet::new(),
+            filter_error,
+        }
     }
 
     pub(super) fn skip(&mut self, step: &wire::PipelineStep, reason: &str) {
@@ -400,6 +411,12 @@ impl FailedJobs {
     #[must_use]
     pub fn live(self, live: bool) -> Self {
         Self { live, ..self }
+    }
+
+    /// Which finished [recorded steps](crate::Steps) run again. It applies to these retries, and not to later ones.
+    #[must_use]
+    pub fn rerun_steps(self, rerun_steps: RerunSteps) -> Self {
+        Self { rerun_steps, ..self }
     }
 
     /// How many of the selected jobs are pinned to each `APP@VERSION`. Without [`Self::live`], that version runs their

@@ -18,6 +18,7 @@ use super::{
     log::JobLog,
     queue::describe_queue,
     results::{Results, ResultsPartition, Wait, recoveries},
+    step_list::can_have_steps,
     steps::JobSteps,
     waiters::{is_result_of, job_of},
 };
@@ -180,6 +181,9 @@ impl JobHandle {
     /// Same as [`JobHandle::describe`].
     pub async fn steps(&self, with_values: bool) -> Result<JobSteps, Error> {
         let (topic, partition, offset) = self.location();
+        if !can_have_steps(&self.router, topic).await? {
+            return Ok(JobSteps::default());
+        }
         let request = wire::ReadSteps { topic: topic.to_owned(), partition, offset, ..Default::default() };
         JobSteps::read(&self.router, wire::ReadSteps { omits_values: !with_values, ..request }).await
     }

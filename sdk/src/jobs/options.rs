@@ -1,6 +1,9 @@
 //! Job options: the [`NewEvent`] methods that set scheduling, expiry, priority, id, ordering and routing headers.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    str::FromStr,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use arqon_proto::{
     DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, NEEDS_HEADER,
@@ -8,6 +11,38 @@ use arqon_proto::{
 };
 
 use crate::{error::Error, event::NewEvent};
+
+/// Which of a job's finished steps run again in its retry. See [`crate::FailedJobs::rerun_steps`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RerunSteps {
+    /// The `replay_safe` ones, because their data may have been corrected. The checkpoint is not restored.
+    #[default]
+    Safe,
+    /// All, which repeats their side effects.
+    All,
+    /// None, and the checkpoint is restored.
+    None,
+}
+
+impl RerunSteps {
+    /// `safe`, `all` or `none`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Safe => "safe",
+            Self::All => "all",
+            Self::None => "none",
+        }
+    }
+}
+
+impl FromStr for RerunSteps {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        [Self::Safe, Self::All, Self::None].into_iter().find(|it| it.name() == name).ok_or("must be safe, all or none")
+    }
+}
 
 /// Job options. On a jobs topic, a [`crate::Producer`] rejects invalid options with [`Error::Invalid`]. On other topics
 /// the options have no effect.

@@ -23,26 +23,16 @@ pub struct JobSteps {
 }
 
 impl JobSteps {
-    pub(crate) async fn read(router: &Arc<Router>, mut request: wire::ReadSteps) -> Result<Self, Error> {
+    pub(crate) async fn read(router: &Arc<Router>, request: wire::ReadSteps) -> Result<Self, Error> {
         let mut steps = Self::default();
         let mut positions = HashMap::new();
-        loop {
-            let (Body::StepPage(page), _) = router.dispatch(Body::ReadSteps(request.clone().into()), &[]).await? else {
-                return Err(Error::unexpected(&request.topic));
-            };
-            page.steps.into_iter().for_each(|record| steps.add(record, &mut positions));
-            match page.cursor {
-                Some(cursor) => request.cursor = cursor,
-                None => {
-                    let wire::StepPage { has_values, is_gone, job_id, .. } = page;
-                    return Ok(Self { has_values, is_gone, job_id, ..steps });
-                }
-            }
-        }
+        let last = read_pages(router, request, |record| steps.add(record, &mut positions)).await?;
+        let wire::StepPage { has_values, is_gone, job_id, .. } = last;
+        Ok(Self { has_values, is_gone, job_id, ..steps })
     }
 
     /// Joins the end of a call with its start. Either may have been stored twice.
-    fn add(&mut self, record: StepRecord, positions: &mut HashMap<(u64, u32), usize>) {
+    pub(super) fn add(&mut self, record: StepRecord, positions: &mut HashMap<(u64, u32), usize>) {
         if record.state() == StepState::Checkpoint {
             if self.checkpoint.as_ref().is_none_or(|known| known.checkpoint_count <= record.checkpoint_count) {
                 self.checkpoint = Some(record);
@@ -75,6 +65,24 @@ impl JobSteps {
             call.state() != StepState::Returned || latest[&(call.id.clone(), call.occurrence)] == *index
         };
         calls.into_iter().enumerate().filter(is_latest).map(|(_, call)| call).collect()
+    }
+}
+
+/// Visits the records of all pages, and returns the rest of the last page.
+pub(super) async fn read_pages(
+    router: &Arc<Router>,
+    mut request: wire::ReadSteps,
+    mut visit: impl FnMut(StepRecord),
+) -> Result<wire::StepPage, Error> {
+    loop {
+        let (Body::StepPage(page), _) = router.dispatch(Body::ReadSteps(request.clone().into()), &[]).await? else {
+            return Err(Error::unexpected(&request.topic));
+        };
+        page.steps.into_iter().for_each(&mut visit);
+        match page.cursor {
+            Some(cursor) => request.cursor = cursor,
+            None => return Ok(wire::StepPage { steps: Vec::new(), ..page }),
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use arqon_proto::wire::{AppPhase, AppStatus};
-use arqon_sdk::{FailedJobs, JobFilter};
+use arqon_sdk::{FailedJobs, JobFilter, RerunSteps};
 use serde_json::json;
 
 use super::filter::{FilterArgs, naming_flag, warn_of};
@@ -32,6 +32,10 @@ pub struct RetryArgs {
     /// Run the retries on their app's live version or canary, instead of the version that started their pipeline
     #[arg(long)]
     live: bool,
+    /// Which finished recorded steps run again: the replay_safe ones; all, which repeats their side effects; or none, which
+    /// also restores the checkpoint
+    #[arg(long, value_name = "safe|all|none", default_value = "safe")]
+    rerun_steps: RerunSteps,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -48,7 +52,7 @@ pub struct RetryArgs {
 /// request. It is safe to run the command again.
 pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     let topic = &args.topic;
-    let failed = select(&args).await?.refire(args.refire).live(args.live);
+    let failed = select(&args).await?.refire(args.refire).live(args.live).rerun_steps(args.rerun_steps);
     warn_of(failed.filter_error());
     let fired = failed.may_have_fired();
     output::warn_of_fired(fired, args.refire, "left out");
@@ -67,7 +71,9 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
         counted = format!("{counted} ({})", queues.join(", "));
     }
     if matched > 0 && !args.yes {
-        confirm::confirm(&format!("Retry {counted} of {topic}?")).map_err(|error| error.at(&counted))?;
+        let effects =
+            if args.rerun_steps == RerunSteps::All { ", and repeat the side effects of finished steps" } else { "" };
+        confirm::confirm(&format!("Retry {counted} of {topic}{effects}?")).map_err(|error| error.at(&counted))?;
     }
     let retried = failed.retry_each().await?;
     let count = retried.count;

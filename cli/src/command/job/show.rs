@@ -3,11 +3,11 @@
 use arqon_proto::limits::PAYLOAD_SIZE_MAX;
 
 use arqon_admin::trace::{find_dead_letter, find_retry, is_effect_unknown};
-use arqon_sdk::wire::{JobDescription, JobProgress, JobState, JobWait, WaitReason};
-use arqon_sdk::{Client, Event, JobHandle, JobOutcome, Outcome};
+use arqon_sdk::wire::{ErrorCode, JobDescription, JobProgress, JobState, JobWait, WaitReason};
+use arqon_sdk::{Client, Event, JobHandle, JobOutcome, Outcome, StepList};
 use serde_json::{Value, json};
 
-use super::{EventPosition, JobArgs, escaped, pipeline, progress_document, progress_text};
+use super::{EventPosition, JobArgs, escaped, pipeline, progress_document, progress_text, steps};
 use crate::command::consume::{event_document, printable};
 use crate::connect::Connect;
 use crate::time::format_time;
@@ -18,7 +18,7 @@ use crate::{Failure, output};
 pub struct ShowArgs {
     #[command(flatten)]
     job: JobArgs,
-    /// List each step that it has handed over to; false shows the job's own state and result instead of the last step's
+    /// List each job that it has handed over to; false shows the job's own state and result instead of the last one's
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pipeline: Option<bool>,
     #[command(flatten)]
@@ -70,9 +70,18 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         own => (known.clone(), own),
     };
     let result = outcome.as_ref().and_then(JobOutcome::result);
+    let recorded = job.list_steps(true).await.unwrap_or_else(|error| {
+        // A token that may only submit jobs sees no steps, and most jobs have none.
+        if error.code() != Some(ErrorCode::AuthorizationDenied) {
+            eprintln!("arqon: cannot read the job's recorded steps: {error}");
+        }
+        StepList::default()
+    });
     if args.json {
         let mut document = document(&known, &last, result, &retry);
         document["pipeline"] = json!(followed.as_ref().map(pipeline::document));
+        document["steps"] = recorded.calls.iter().map(steps::document).collect();
+        document["checkpoint"] = json!(recorded.checkpoint.as_ref().map(steps::document));
         return output::json(&document);
     }
     output::line(format_args!("{position}: {}", with_options(state_text(&last, outcome.as_ref()), &known)))?;
@@ -89,6 +98,7 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         output::line(format_args!("why it waits: {}", escaped(&wait.message)))?;
     }
     known.groups.iter().try_for_each(|group| print_group(&known, group, own_result))?;
+    steps::print(&recorded)?;
     if let Some(earlier) = known.retry_of.map(run) {
         output::line(format_args!("retry of {earlier}"))?;
     }

@@ -6,6 +6,7 @@ use arqon_admin::trace::{Event, Tree};
 use arqon_proto::{Outcome, TopicClass, wire::Cause};
 use serde_json::{Value, json};
 
+use crate::command::job::steps;
 use crate::time::format_duration;
 
 pub(super) fn time(time_ms: u64) -> String {
@@ -53,7 +54,7 @@ fn since(tree: &Tree, cause_ms: u64) -> String {
     format!("+{}", format_duration(passed))
 }
 
-/// One line per event.
+/// One line per event, followed by its recorded steps.
 pub(super) fn text(tree: &Tree) -> Vec<String> {
     let mut out = Vec::new();
     lines(tree, None, "", "", &mut out);
@@ -67,6 +68,12 @@ fn lines(tree: &Tree, cause_ms: Option<u64>, head: &str, rest: &str, out: &mut V
     parts.extend(details(event));
     out.push(parts.join("  "));
     let count = tree.effects.len();
+    let step_lines = steps::cut(&tree.steps, |step| {
+        let since = format_duration(Duration::from_millis(step.time_ms.saturating_sub(event.time_ms)));
+        let attempt = if step.attempt > 1 { format!(", attempt {}", step.attempt) } else { String::new() };
+        format!("step {}  +{since}  {}{attempt}", steps::short(&step.name), steps::state_text(step))
+    });
+    out.extend(step_lines.iter().map(|line| format!("{rest}{}{line}", if count > 0 { "│  " } else { "   " })));
     for (index, effect) in tree.effects.iter().enumerate() {
         let (branch, below) = if index + 1 == count { ("└─ ", "   ") } else { ("├─ ", "│  ") };
         lines(effect, Some(event.time_ms), &format!("{rest}{branch}"), &format!("{rest}{below}"), out);
@@ -77,6 +84,7 @@ fn lines(tree: &Tree, cause_ms: Option<u64>, head: &str, rest: &str, out: &mut V
 pub(super) fn document(tree: &Tree) -> Value {
     let mut fields = event_document(&tree.event);
     fields["asked"] = json!(tree.is_requested);
+    fields["steps"] = tree.steps.iter().map(steps::document).collect();
     fields["effects"] = tree.effects.iter().map(document).collect();
     fields
 }

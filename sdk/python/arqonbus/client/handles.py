@@ -13,6 +13,7 @@ from ..runtime.effects import require_effects
 from . import waits
 from .pipelines import CancelledPipeline, Pipeline, cancelled_of, pipeline_of
 from .reports import JobProgress
+from .steps import JobSteps, steps_of
 
 HANDOVER_SCHEMA = "arqonbus.handover.v1"
 """The schema of a result that refers to another job."""
@@ -115,6 +116,10 @@ class JobHandle(HandleBase):
         while (report := log.next().wait()) is not None:
             yield JobReport(*report)
 
+    def steps(self, *, values: bool = True) -> JobSteps:
+        """Returns the recorded steps of all attempts, and the checkpoint. Values need permission to read the queue."""
+        return steps_of(self._core.steps(values).wait())
+
     def cancel(self, reason: str = "") -> bool:
         """Cancels the job and revokes any lease on it. Returns `False` if it was already done."""
         require_effects("cancel a job")
@@ -152,6 +157,10 @@ class AsyncJobHandle(HandleBase):
         log = await outcome(self._core.log(follow, replay_id))
         while (report := await outcome(log.next())) is not None:
             yield JobReport(*report)
+
+    async def steps(self, *, values: bool = True) -> JobSteps:
+        """See `JobHandle.steps`."""
+        return steps_of(await outcome(self._core.steps(values)))
 
     async def cancel(self, reason: str = "") -> bool:
         """See `JobHandle.cancel`."""

@@ -17,6 +17,7 @@ from ..values.event import millis
 from .handles import AsyncJobHandle, JobHandle
 from .pipelines import PipelineStep
 from .reports import JobProgress
+from .steps import RerunSteps
 
 PAGE_COUNT_MAX = 1_000
 
@@ -121,31 +122,32 @@ class FailedJobsBase:
 class FailedJobs(FailedJobsBase):
     """Failed and dead-lettered jobs that are selected for a retry."""
 
-    def retry(self, *, live: bool = False) -> int:
+    def retry(self, *, live: bool = False, rerun_steps: RerunSteps = "safe") -> int:
         """Submits each job again, without its delay, expiry and id, and returns the number of new jobs.
 
         Each run is retried only once. An app's step stays on its pipeline's version, unless `live` is set.
+        `rerun_steps` says which finished recorded steps run again: the `replay_safe` ones, all or none.
         """
         require_effects("retry jobs")
         if not live:
             warn_of_pins(self._core.pins().wait())
-        return self._core.retry(live).wait()
+        return self._core.retry(live, rerun_steps).wait()
 
 
 class AsyncFailedJobs(FailedJobsBase):
     """The asyncio version of `FailedJobs`."""
 
-    async def retry(self, *, live: bool = False) -> int:
+    async def retry(self, *, live: bool = False, rerun_steps: RerunSteps = "safe") -> int:
         """See `FailedJobs.retry`."""
         require_effects("retry jobs")
         if not live:
             warn_of_pins(await outcome(self._core.pins()))
-        return await outcome(self._core.retry(live))
+        return await outcome(self._core.retry(live, rerun_steps))
 
 
-def retry_all(steps: FailedJobs, live: bool) -> int:
+def retry_all(steps: FailedJobs, live: bool, rerun_steps: RerunSteps) -> int:
     """Retries the steps of pipelines, and then raises an error if others cannot be retried."""
-    count = steps.retry(live=live)
+    count = steps.retry(live=live, rerun_steps=rerun_steps)
     skipped, example = steps._core.skipped
     if skipped:
         raise BusError(f"steps retried: {count}; steps that cannot be: {skipped}, such as {example}", "INCOMPLETE")

@@ -23,6 +23,8 @@ CONVERTED_SIZE_MAX = 32 << 20
 """A batch ends once its large or binary payloads have this many characters."""
 EMPTY_COUNT_MAX = 1 << 20
 """Limits the lists that an array without elements becomes."""
+STEP_JOB_COUNT = 1_024
+"""The rows whose recorded steps are read at a time."""
 PAYLOADS = ("input", "result", "final_result")
 FINAL_COLUMNS = {"outcome": "final_outcome", "result": "final_result", "error": "final_error"}
 """Columns of a job, each with the same column of its last step."""
@@ -35,7 +37,13 @@ class History:
     """
 
     def __init__(
-        self, connection: Connection, topic: str, since_ms: int, until_ms: int | None, pipeline: bool | None
+        self,
+        connection: Connection,
+        topic: str,
+        since_ms: int,
+        until_ms: int | None,
+        pipeline: bool | None,
+        steps: bool,
     ) -> None:
         """Use `BusClient.history`."""
         try:
@@ -46,6 +54,8 @@ class History:
         self._follows, self._has_both = pipeline is not False, bool(pipeline)
         self._queue = check_queue(connection.core.describe_topic(topic).wait())
         text, integer = arrow.large_string(), arrow.int64()
+        step = {"name": text, "state": text, "attempt": integer, "started": arrow.timestamp("ms", "UTC")}
+        step |= {"run_seconds": arrow.float64(), "arguments": text, "value": text, "error": text}
         self.schema = arrow.schema(
             {
                 "partition": integer,
@@ -67,17 +77,21 @@ class History:
             }
             | dict.fromkeys(FINAL_COLUMNS.values() if self._has_both else (), text)
             | ({"last_step": text} if self._follows else {})
+            | ({"steps": arrow.large_list(arrow.struct(step))} if steps else {})
         )
 
     def __iter__(self) -> Iterator[Any]:
         for partition in range(self._queue.partition_count):
             reader = _core.History.open(self._connection.core, self._queue.name, partition, *self._times).wait()
             while (columns := reader.next(self._follows).wait()) is not None:
-                yield from self._batches(columns)
+                yield from self._batches(partition, columns)
 
-    def _batches(self, columns: dict[str, list[Any]]) -> Iterator[Any]:
+    def _batches(self, partition: int, columns: dict[str, list[Any]]) -> Iterator[Any]:
         """Converts the payloads that are not JSON yet, and splits the rows where those are large."""
         payloads = [columns[name] for name in PAYLOADS]
+        steps = None
+        if "steps" in self.schema.names:
+            steps, columns["steps"] = self._steps_of(partition, list(columns["offset"])), []
         while columns["offset"]:
             count = size = 0
             while count < len(payloads[0]) and size < CONVERTED_SIZE_MAX:
@@ -85,6 +99,9 @@ class History:
                     if type(column[count]) is _core.Event:
                         column[count] = self._text_of(column[count])
                         size += len(column[count])
+                if steps:
+                    columns["steps"].append(calls := next(steps))
+                    size += sum(len(call["arguments"] or "") + len(call["value"] or "") for call in calls)
                 has_handed_over = columns["final_outcome"][count] is not None
                 if self._has_both and not has_handed_over:
                     for own, final in FINAL_COLUMNS.items():
@@ -98,6 +115,20 @@ class History:
             )
             for cells in columns.values():
                 del cells[:count]
+
+    def _steps_of(self, partition: int, offsets: list[int]) -> Iterator[list[dict[str, Any]]]:
+        """The cell of each job's recorded steps."""
+        for first in range(0, len(offsets), STEP_JOB_COUNT):
+            jobs = offsets[first : first + STEP_JOB_COUNT]
+            found = _core.History.steps(self._connection.core, self._queue.name, partition, jobs).wait()
+            for job in jobs:
+                calls = found.pop(job)["calls"] if job in found else []
+                for call in calls:
+                    value = call["value"] if call["error"] is None else None
+                    call["started"] = call["time_ms"]
+                    for name, event in ("arguments", call["arguments"]), ("value", value):
+                        call[name] = None if event is None else self._text_of(event)
+                yield calls
 
     def _text_of(self, event: _core.Event) -> str:
         """A payload as JSON. Any client may have written it, so no value may fail the other rows."""
@@ -125,6 +156,11 @@ class History:
             # From a list, numpy would try to combine cells that are arrays.
             cells = numpy.fromiter(map(_value_of, table[name].to_pylist()), object)
             frame[name] = pandas.Series(cells, dtype=object)
+        if "steps" in self.schema.names:
+            for calls in (steps := table["steps"].to_pylist()):
+                for call in calls:
+                    call.update(arguments=_value_of(call["arguments"]), value=_value_of(call["value"]))
+            frame["steps"] = pandas.Series(steps, dtype=object)
         return frame.sort_values(["partition", "offset"], ignore_index=True)
 
     def to_parquet(self, file: str | os.PathLike[str]) -> None:
@@ -167,10 +203,12 @@ class HistoryMixin:
         since: datetime | timedelta | None = None,
         until: datetime | timedelta | None = None,
         pipeline: bool | None = None,
+        steps: bool = False,
     ) -> History:
         """Returns the retained and archived jobs of a queue with their results. See `History`. Requires pyarrow.
 
         `since` and `until` select by submission time; a `timedelta` means that long ago. A job that has handed over
         has the outcome, result and error of its last step. With `pipeline=False` it has its own, and with `True` both.
+        `steps` adds a column with the list of each job's recorded steps.
         """
-        return History(self._connection, topic, time_ms("since", since) or 0, time_ms("until", until), pipeline)
+        return History(self._connection, topic, time_ms("since", since) or 0, time_ms("until", until), pipeline, steps)

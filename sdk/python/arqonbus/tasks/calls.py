@@ -26,7 +26,8 @@ from ..client.listing import retry_all
 from ..client.parents import child
 from ..client.pipelines import CancelledPipeline, Pipeline
 from ..client.resumption import Location, resume, retry_steps
-from ..errors import AccessDenied, BusError, OffsetOutOfRange
+from ..client.steps import JobSteps, RerunSteps, decode, steps_of
+from ..errors import AccessDenied, BusError, Invalid, OffsetOutOfRange
 from ..runtime.connection import logger
 from ..runtime.context import current, running_step
 from ..runtime.effects import scoped_job
@@ -83,6 +84,16 @@ class TaskHandle(Generic[R_co]):
         """Yields this job's log and progress reports; with `follow`, until it ends. Later steps have their own."""
         return self._job.logs(follow=follow)
 
+    def steps(self, *, values: bool = True) -> JobSteps:
+        """This job's recorded steps, whose results have the types that the app declares. See `JobHandle.steps`."""
+        return steps_of(self._job._core.steps(values).wait(), self._step_result)
+
+    def _step_result(self, name: str, result: _core.Event) -> Any:
+        # Another version may have recorded it.
+        with suppress(KeyError, Invalid):
+            return self._task.app._steps[name]._signature.decode_result(result)
+        return decode(result)
+
     def cancel(self, reason: str = "") -> bool:
         """Cancels the job, or after a handover the current step. Returns `False` if it was already done."""
         step: JobHandle | None = self._job
@@ -98,13 +109,13 @@ class TaskHandle(Generic[R_co]):
         """Like `cancel`, but also for the members of joins. See `JobHandle.cancel_pipeline`."""
         return self._job.cancel_pipeline(reason)
 
-    def retry_pipeline(self, *, live: bool = False) -> int:
+    def retry_pipeline(self, *, live: bool = False, rerun_steps: RerunSteps = "safe") -> int:
         """Resumes a failed pipeline at its failed steps, and returns their count. `result()` then waits for those.
 
         With `live`, they run on the app's live version instead of the pipeline's. Raises `BusError` with the code
-        `INCOMPLETE` if a step cannot be retried, after retrying the others.
+        `INCOMPLETE` if a step cannot be retried, after retrying the others. For `rerun_steps`, see `FailedJobs.retry`.
         """
-        count = retry_all(self._task.app.bus.failed_steps(self._job), live)
+        count = retry_all(self._task.app.bus.failed_steps(self._job), live, rerun_steps)
         self._job = self._task.job(self.reference)._job
         return count
 

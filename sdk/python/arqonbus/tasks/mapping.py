@@ -11,6 +11,7 @@ from .. import _core
 from ..client.listing import ListedJob, retry_all
 from ..client.pipelines import CancelledPipeline, cancelled_of
 from ..client.progress import Progress
+from ..client.steps import RerunSteps
 from ..errors import BusError, Invalid, NotFound
 from ..runtime.connection import logger
 from ..runtime.effects import require_effects
@@ -125,13 +126,13 @@ class TaskMap(Generic[R_co]):
             reports += run_blocking(self._sweep._all([job._core.cancel_pipeline(reason) for job in jobs]))
         return cancelled_of(*reports)
 
-    def retry_pipelines(self, *, live: bool = False) -> int:
+    def retry_pipelines(self, *, live: bool = False, rerun_steps: RerunSteps = "safe") -> int:
         """Resumes the failed jobs under this name at their failed steps, and returns the count of those steps.
 
         This map keeps the outcomes that it has. `Task.attach` gives the new ones. See `TaskHandle.retry_pipeline`.
         """
         steps = self._task.app.bus.failed_jobs(self._task.topic, **named(self.name))
-        return retry_all(steps, live)
+        return retry_all(steps, live, rerun_steps)
 
     def __repr__(self) -> str:
         return f"TaskMap({self.name!r}, {len(self)} jobs)"

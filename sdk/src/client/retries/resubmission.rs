@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{
-    APP_VERSION_HEADER, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, IN_ORDER_HEADER, RETRY_OF_HEADER, wire,
+    APP_VERSION_HEADER, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, Feature, IN_ORDER_HEADER, RERUN_STEPS_HEADER,
+    RETRY_OF_HEADER, wire,
 };
 
 use super::{DeadLetter, FailedJobs, Phase};
@@ -11,6 +12,7 @@ use crate::{
     client::refusals::Retried,
     error::Error,
     event::NewEvent,
+    jobs::options::RerunSteps,
     large_payload,
     producer::{Producer, ProducerOptions},
 };
@@ -83,6 +85,12 @@ impl<'a> Resubmission<'a> {
         self.retry_dead_letters(remaining).await
     }
 
+    /// The header's value, unless it is the default. A cluster without steps would pass it on to later retries.
+    fn rerun_steps(&self) -> Option<&'static str> {
+        let choice = self.selection.rerun_steps;
+        (choice != RerunSteps::Safe && self.queue.format >= Feature::RecordedSteps.format()).then(|| choice.name())
+    }
+
     async fn retry_dead_letters(&mut self, letters: &[DeadLetter]) -> Result<(), Error> {
         let FailedJobs { client, live, .. } = self.selection;
         let route = |letter: &DeadLetter| (letter.partition, *live && letter.is_pinned, letter.must_follow_key);
@@ -91,7 +99,7 @@ impl<'a> Resubmission<'a> {
             let (partition, loses_pin, must_follow_key) = route(&chunk[0]);
             let at = (self.phase.topic.as_str(), partition);
             let offsets = Vec::from_iter(chunk.iter().map(|letter| letter.offset));
-            if loses_pin || must_follow_key {
+            if loses_pin || must_follow_key || self.rerun_steps().is_some() {
                 let refused = self.publish_copies(partition, chunk).await?;
                 let published = chunk.iter().filter(|letter| !refused.contains(&letter.run));
                 let offsets = Vec::from_iter(published.map(|letter| letter.offset));
@@ -106,7 +114,7 @@ impl<'a> Resubmission<'a> {
         Ok(())
     }
 
-    /// The broker's own retry would keep their pins and partitions. Returns the runs that were refused.
+    /// The broker's own retry would keep their pins and partitions, and adds no option. Returns the runs that were refused.
     async fn publish_copies(&mut self, partition: u32, letters: &[DeadLetter]) -> Result<Runs, Error> {
         let mut refused = Runs::new();
         let runs: BTreeMap<_, _> = letters.iter().map(|letter| (letter.offset, letter.run)).collect();
@@ -135,6 +143,7 @@ impl<'a> Resubmission<'a> {
             let times: Vec<_> = job.headers.extract_if(.., |(name, _)| time_headers.contains(&name.as_str())).collect();
             let again = large_payload::renew_artifacts(&client.session, topic, job).await?;
             let mut again = again.retry_of((topic, partition, offset));
+            again.headers.extend(self.rerun_steps().map(|choice| (RERUN_STEPS_HEADER.to_owned(), choice.to_owned())));
             let is_ordered = again.headers.iter().any(|(name, _)| name == IN_ORDER_HEADER);
             let is_separate = must_follow_key(&again.key, is_ordered, partition, &self.queue);
             if is_separate {

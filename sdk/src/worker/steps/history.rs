@@ -10,7 +10,7 @@ use prost::Message;
 use super::Lease;
 use crate::{
     error::Error,
-    jobs::{replayed_members, steps::JobSteps},
+    jobs::{options::RerunSteps, replayed_members, steps::JobSteps},
 };
 
 /// All that was recorded before an attempt.
@@ -41,8 +41,14 @@ impl History {
             None => history.inherit(lease).await?,
             Some(replay) if replay.effects => {}
             Some(_) => {
-                history.own.retain(|call| call.state() == StepState::Returned && call.source() == StepSource::Ran);
-                history.recording = Some(recording_of(lease).await?);
+                history.own.retain(|call| call.source() == StepSource::Ran && call.state() != StepState::Refused);
+                let mut recording = recording_of(lease).await?;
+                for allowance in &mut recording.allowances {
+                    let made_count = history.own.iter().filter(|call| call.name == allowance.name).count();
+                    allowance.count = allowance.count.saturating_sub(made_count as u32);
+                }
+                history.own.retain(|call| call.state() == StepState::Returned);
+                history.recording = Some(recording);
             }
         }
         Ok(history)
@@ -50,11 +56,11 @@ impl History {
 
     /// Adds the steps of the runs that the job retries.
     async fn inherit(&mut self, lease: &Lease) -> Result<(), Error> {
-        let reruns_safe_steps = match lease.job.headers.get(RERUN_STEPS_HEADER).map(String::as_str) {
-            Some("all") => return Ok(()),
-            Some("none") => false,
-            Some("safe") | None => true,
-            Some(_) => return Err(Error::invalid(RERUN_STEPS_HEADER, "must be all, safe or none")),
+        let reruns_safe_steps = match lease.job.headers.get(RERUN_STEPS_HEADER).map(|name| name.parse()) {
+            Some(Ok(RerunSteps::All)) => return Ok(()),
+            Some(Ok(RerunSteps::None)) => false,
+            Some(Ok(RerunSteps::Safe)) | None => true,
+            Some(Err(problem)) => return Err(Error::invalid(RERUN_STEPS_HEADER, problem)),
         };
         let mut job_id = lease.job.job_id().unwrap_or_default().to_owned();
         let mut seen = vec![(lease.job.partition, lease.job.offset)];

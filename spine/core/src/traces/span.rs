@@ -19,6 +19,7 @@ pub enum Operation {
     Send,
     Wait,
     Process,
+    Step,
 }
 
 impl Operation {
@@ -27,6 +28,7 @@ impl Operation {
             Self::Send => "send",
             Self::Wait => "wait",
             Self::Process => "process",
+            Self::Step => "step",
         }
     }
 }
@@ -44,8 +46,8 @@ impl Span {
     ) -> Self {
         let (kind, operation_type) = match operation {
             Operation::Send => (otlp::KIND_PRODUCER, "send"),
-            // The conventions have no type for time spent in a queue.
-            Operation::Wait => (otlp::KIND_INTERNAL, ""),
+            // The conventions have no type for time spent in a queue, or for a part of the processing.
+            Operation::Wait | Operation::Step => (otlp::KIND_INTERNAL, ""),
             Operation::Process => (otlp::KIND_CONSUMER, "process"),
         };
         let span = otlp::Span {
@@ -69,6 +71,12 @@ impl Span {
             .text("messaging.message.id", &uuid::Uuid::from_bytes(event_id).to_string())
             .text("arqonbus.tenant", position.tenant)
             .number("arqonbus.offset", position.offset)
+    }
+
+    /// Replaces the name, which is the operation and the topic.
+    pub fn named(mut self, name: String) -> Self {
+        self.0.name = name;
+        self
     }
 
     /// Adds an attribute, unless `value` is empty.

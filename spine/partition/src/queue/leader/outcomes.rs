@@ -34,6 +34,7 @@ impl QueueLeader<'_> {
         );
         let now = Instant::now();
         if let Some(jobs) = in_flight.record.jobs {
+            self.spans.on_steps(&jobs.steps);
             self.finalizer.forget("", &jobs.ended.into_iter().collect());
             self.cancellations.on_withdrawn(&jobs.withdrawn, &outcome.withdrawn);
         }

@@ -1,10 +1,10 @@
-//! The `wait` and `process` spans of live jobs. A `process` span is open from a job's grant until its lease ends.
+//! The `wait`, `process` and `step` spans of live jobs. A `process` span is open from a job's grant until its lease ends.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{
     Batch, limits,
-    wire::{JobEndKind, OffsetRange, queue_command::Command},
+    wire::{JobEndKind, OffsetRange, StepRecord, StepSource, StepState, queue_command::Command},
 };
 use arqon_spine_core::{
     state::{LeaseOwner, REPLAY_GROUP},
@@ -137,6 +137,23 @@ impl<'a> AttemptSpans<'a> {
         opened
     }
 
+    /// Records a span for each of these committed steps that has run to its end in a sampled attempt.
+    pub(crate) fn on_steps(&self, steps: &[StepRecord]) {
+        let Some(tracer) = self.tracer else { return };
+        for step in steps.iter().filter(|step| step.source() == StepSource::Ran) {
+            let (outcome, is_error) = match step.state() {
+                StepState::Returned => ("returned", false),
+                StepState::Raised => ("raised", true),
+                _ => continue,
+            };
+            let Some(open) = self.open.get(&step.group) else { continue };
+            let current = self.replica.machine.lock().state.jobs().current_offset(step.job);
+            if let Some((offset, span)) = open.get_key_value(&current).or_else(|| open.get_key_value(&step.job)) {
+                tracer.record(|| span.of_step(self.replica, *offset, step).outcome(outcome, is_error));
+            }
+        }
+    }
+
     /// Ends the spans of the leases that a committed command has ended.
     pub(crate) fn on_command(&mut self, group: &str, command: &Command, ranges: &[OffsetRange]) {
         let Some(tracer) = self.tracer else { return };
@@ -167,6 +184,20 @@ impl<'a> AttemptSpans<'a> {
 impl OpenSpan {
     fn id(&self, replica: &Replica, operation: Operation, (group, offset): (&str, u64)) -> [u8; 8] {
         position(replica, self.job.first_offset).attempt_id(operation.name(), group, (offset, self.attempt.delivery))
+    }
+
+    /// The span of a step, which ends when the step was stored.
+    fn of_step(&self, replica: &Replica, offset: u64, step: &StepRecord) -> Span {
+        let position = position(replica, self.job.first_offset);
+        let parent = Some(self.id(replica, Operation::Process, (&step.group, offset)));
+        let id = position.attempt_id(Operation::Step.name(), &step.group, (step.attempt_id, step.number));
+        let end_ns = step.time_ms.saturating_mul(1_000_000).min(now_ns()).max(self.start_ns);
+        let start_ns = end_ns.saturating_sub(step.run_us.saturating_mul(1_000)).max(self.start_ns);
+        let ids = (TraceContext { parent, ..self.job.context }, id);
+        Span::new(Operation::Step, ids, (position, self.job.event_id), start_ns..end_ns)
+            .named(format!("step {}", step.name))
+            .text("arqonbus.step", &step.name)
+            .number("arqonbus.attempt", self.attempt.number.into())
     }
 
     /// The span of the attempt until now or, with `ready_ns`, of the wait before it.
