@@ -134,13 +134,23 @@ paths:
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/JobLog" } } } }
         default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/steps:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getJobSteps
+      summary: List the recorded steps of a job, and its latest checkpoint
+      parameters:
+        - { name: value_size, in: query, schema: { type: integer, minimum: 0, maximum: 1048576, default: 4096 }, description: "How many bytes of each value to return; 0 reads no values." }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RecordedSteps" } } } }
+        default: { $ref: "#/components/responses/Error" }
   /queues/{topic}/jobs/{partition}/{offset}/retry:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: retryJob
       summary: Resubmit a job whose latest run failed or was dead-lettered, or the failed steps that it has handed over to
       requestBody:
-        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if the job may have fired. } } } } }
+        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if the job may have fired. }, rerun_steps: { $ref: "#/components/schemas/RerunSteps" } } } } }
       responses:
         "200":
           description: OK
@@ -174,7 +184,7 @@ paths:
       operationId: retryPipeline
       summary: Resume a failed pipeline at its failed steps
       requestBody:
-        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if a step may have fired. } } } } }
+        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if a step may have fired. }, rerun_steps: { $ref: "#/components/schemas/RerunSteps" } } } } }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ChangedSteps" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -1005,6 +1015,41 @@ components:
           description: For the follow-up of a join, the jobs that it waits for. Only the first 200 are listed.
           required: [count, jobs]
           properties: { count: { type: integer }, jobs: { type: array, items: { $ref: "#/components/schemas/Position" } } }
+    RecordedSteps:
+      type: object
+      required: [calls, checkpoint, has_values]
+      properties:
+        calls: { type: array, items: { $ref: "#/components/schemas/RecordedStep" }, description: "By attempt, and then in the order of the calls." }
+        checkpoint: { oneOf: [{ $ref: "#/components/schemas/RecordedStep" }, { type: "null" }] }
+        has_values: { type: boolean, description: "False if value_size is 0, or the token may read only the queue's results." }
+    RecordedStep:
+      type: object
+      description: One call of a function that the job has recorded, or a checkpoint. A replay_safe step is listed once it has ended.
+      required: [name, state, replay_safe, group, attempt, worker, time_ms, run_us, arguments, value, error]
+      properties:
+        name: { type: string }
+        state: { enum: [returned, raised, running, interrupted, reused, checkpoint], description: A reused result comes from the run that this job retries. }
+        replay_safe: { type: boolean }
+        group: { type: string }
+        attempt: { type: integer }
+        worker: { type: string }
+        time_ms: { $ref: "#/components/schemas/Int64", description: When it started. }
+        run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        arguments: { oneOf: [{ $ref: "#/components/schemas/StepValue" }, { type: "null" }] }
+        value: { oneOf: [{ $ref: "#/components/schemas/StepValue" }, { type: "null" }], description: "The result, the failure or the checkpoint." }
+        error: { type: [string, "null"], description: The message of the failure. }
+    StepValue:
+      type: object
+      required: [headers, payload_size]
+      properties:
+        headers: { type: object, additionalProperties: { type: string } }
+        payload: { type: string, description: Its first value_size bytes. }
+        payload_base64: { type: string, description: "Instead of payload, if that is not UTF-8." }
+        payload_artifact: { type: string, description: "Instead of payload, the artifact that holds a large one." }
+        payload_size: { type: [integer, "null"] }
+    RerunSteps:
+      enum: [safe, all, none]
+      description: "For a retry: which finished recorded steps run again. By default, the replay_safe ones. None also restores the checkpoint."
     JobRow:
       type: object
       required: [position, state, id, time_ms, ended_ms, attempt, worker, progress, error]
@@ -1146,6 +1191,7 @@ components:
         pipeline: { type: boolean, description: "By default, state applies to the last step, failed steps are retried, and open steps are cancelled. False looks only at the jobs themselves. True also cancels the members of a selected follow-up." }
         reason: { type: string, description: For a cancellation. }
         refire: { type: boolean, description: Also retry the jobs of an exclusive queue that may have fired. }
+        rerun_steps: { $ref: "#/components/schemas/RerunSteps" }
         confirm: { type: boolean, description: "Without it, the jobs are only counted." }
     Selected:
       type: object

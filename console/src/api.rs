@@ -68,6 +68,7 @@ pub(crate) fn dispatch(operation_id: &str, call: Call) -> BoxFuture<'static, Res
         "submitJob" => jobs::submit,
         "getJob" => jobs::get,
         "getJobLog" => jobs::log,
+        "getJobSteps" => jobs::steps,
         "retryJob" => jobs::retry,
         "cancelJob" => jobs::cancel,
         "listPipelines" => pipelines::list,

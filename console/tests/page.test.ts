@@ -246,6 +246,23 @@ task("the overview lists a failed join as its pipeline, which a retry from any s
   await see("No failures in the last 15m");
 });
 
+task("a job shows its recorded steps as text, and a retry can reuse them", async () => {
+  await cluster.arqon(["topic", "create", "notify.jobs"]);
+  await cluster.arqon(["publish", "notify.jobs"], JSON.stringify({ text: MARKUP }));
+  cluster.app("mailer", "1");
+  await open("jobs/notify.jobs/0/0");
+  await page.getByRole("button", { name: "Retry" }).waitFor();
+  const steps = page.getByRole("region", { name: "Recorded steps" });
+  await press("Details of send");
+  await see(/^{"text":"<img/, steps);
+  await see('{"sent":1}', steps);
+  await press("Retry");
+  await page.getByLabel("Finished steps that run again").selectOption("none");
+  await confirm("Retry");
+  await see("reused", steps);
+  await page.getByText("arqonbus-rerun-steps").waitFor({ state: "attached" });
+});
+
 task("a dropped dead letter cannot be retried, and Back closes a dialog", async () => {
   await cluster.arqon(["topic", "create", "drop.jobs", "--attempts-max", "1"]);
   cluster.worker("drop.jobs", "dropper@1", "false");

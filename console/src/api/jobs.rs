@@ -5,8 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use arqon_admin::trace::{EventPosition, SourceFilter, find_dead_letter, find_result, find_retry};
 use arqon_proto::wire::{self, JobState, PipelineState, frame::Body};
-use arqon_proto::{Need, Verb, decode_stamps, provenance::HANDOVER_SCHEMA, quantity::parse_span};
-use arqon_sdk::{Event, JobFilter, JobHandle, JobOutcome, JobPage, Outcome};
+use arqon_proto::{
+    Need, Verb, decode_stamps, limits::PAYLOAD_SIZE_MAX, provenance::HANDOVER_SCHEMA, quantity::parse_span,
+};
+use arqon_sdk::{Event, JobFilter, JobHandle, JobOutcome, JobPage, Outcome, RerunSteps};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -282,6 +284,20 @@ pub(super) async fn log(call: Call) -> Result<Value, Error> {
     }
 }
 
+pub(super) async fn steps(call: Call) -> Result<Value, Error> {
+    let size = call.number("value_size", 0..=PAYLOAD_SIZE_MAX as u64)?.unwrap_or(documents::PREVIEW_SIZE_MAX) as usize;
+    let steps = named(&call)?.list_steps(size > 0).await?;
+    Ok(json!({
+        "calls": Vec::from_iter(steps.calls.iter().map(|step| documents::step(step, size))),
+        "checkpoint": steps.checkpoint.map(|checkpoint| documents::step(&checkpoint, size)),
+        "has_values": steps.has_values,
+    }))
+}
+
+pub(super) fn rerun_steps(call: &Call) -> Result<RerunSteps, Error> {
+    Ok(call.parse("rerun_steps", str::parse)?.unwrap_or_default())
+}
+
 pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
     let job = named(&call)?;
     match job.cancel(call.text("reason")).await? {
@@ -317,7 +333,7 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let delivered_at = failed.cause.as_ref().map_or(position.offset, |cause| cause.offset);
     let expression = Some(format!("event.partition == {} && event.offset == {delivered_at}", position.partition));
     let filter = JobFilter { expression, since: Some(before(since_ms)), step_only: true, ..Default::default() };
-    let selected = client.failed_jobs(topic, &filter).await?.refire(true);
+    let selected = client.failed_jobs(topic, &filter).await?.refire(true).rerun_steps(rerun_steps(&call)?);
     if selected.may_have_fired() > 0 && !call.flag("refire")? {
         return Err(Error::invalid("refire", "is required, because the job may have fired"));
     }

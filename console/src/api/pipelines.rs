@@ -223,7 +223,7 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
 
 /// Resumes a failed pipeline, and returns the number of new jobs.
 pub(super) async fn retry_steps(call: &Call, job: &JobHandle) -> Result<u64, Error> {
-    let failed = call.client().failed_steps(job).await?.refire(true);
+    let failed = call.client().failed_steps(job).await?.refire(true).rerun_steps(jobs::rerun_steps(call)?);
     if failed.may_have_fired() > 0 && !call.flag("refire")? {
         return Err(Error::invalid("refire", "is required, because a failed step may have fired"));
     }

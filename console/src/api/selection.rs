@@ -148,6 +148,7 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let (filter, until) = bounded_filter(&call)?;
     call.require(Need::Topic(Verb::Publish, topic)).await?;
     let failed = call.client().failed_jobs(topic, &filter).await?.refire(call.flag("refire")?);
+    let failed = failed.rerun_steps(super::jobs::rerun_steps(&call)?);
     warn_of(&call, failed.filter_error());
     pipelines::skipped_text(failed.skipped(), "retried").into_iter().for_each(|text| call.warnings.add(text));
     pipelines::warn_of_pins(&call, &failed).await?;

@@ -19,6 +19,7 @@ const STATES_BY_TONE = {
     "pass",
     "passed",
     "completed",
+    "returned",
   ],
   info: ["running", "canary", "staging", "firing", "newly fixed", "allow with redaction"],
   warn: [
@@ -35,6 +36,7 @@ const STATES_BY_TONE = {
     "unjudgeable",
     "hotfix",
     "overridden",
+    "interrupted",
   ],
   bad: [
     "failed",
@@ -49,6 +51,7 @@ const STATES_BY_TONE = {
     "fail",
     "rolled back",
     "refused",
+    "raised",
   ],
 };
 

@@ -50,13 +50,13 @@ function Steps({ rows }: { rows: Schemas["Timeline"]["rows"] }): JSX.Element {
   };
   return (
     <Table
-      label="Steps"
+      label="Jobs of the pipeline"
       rows={rows}
       limit={200}
       rowKey={(row) => rows.indexOf(row)}
       columns={[
         {
-          title: "Step",
+          title: "Job",
           cell: ({ step: { position, members, retried, shared }, depth, continues }) => (
             <span class="row nowrap" style={{ paddingLeft: `${depth * 40}px` }}>
               {continues && <CornerDownRight class="muted" size={14} aria-label="then" />}
@@ -99,7 +99,7 @@ export function Timeline({ at }: { at: Position }): JSX.Element {
     <Card title="Pipeline" aside={<span class="muted">Line: since submission. Bar: the last attempt.</span>} flush>
       <Loaded from={loading}>{({ rows }) => <Steps rows={rows} />}</Loaded>
       {loading.data?.partial && (
-        <footer class="note muted">Some steps are not shown. Open a step to see those that follow it.</footer>
+        <footer class="note muted">Some jobs are not shown. Open a job to see those that follow it.</footer>
       )}
     </Card>
   );

@@ -1,6 +1,6 @@
 import { Ban, GitFork, RotateCcw } from "lucide-preact";
 import type { JSX } from "preact";
-import { ApiError, parsePosition, post, type Output, type Position, type Schemas } from "../api";
+import { ApiError, get, parsePosition, post, type Output, type Position, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
 import { Field, type Values } from "../components/form";
 import { Card, Facts, Page } from "../components/layout";
@@ -9,14 +9,20 @@ import { Badge, inTopic, PositionLink, producerOf, sweepFilter } from "../compon
 import { counted, duration, relative, timestamp } from "../format";
 import { keyOf } from "../payload/bytes";
 import { Payload } from "../payload/viewer";
-import { useGet } from "../polling";
+import { useGet, useLoad } from "../polling";
 import { go, link } from "../router";
 import { useCan } from "../session";
 import { causeLink, Headers } from "./event";
 import { Attempts, stateOf } from "./job-attempts";
 import { finalState, Timeline } from "./job-pipeline";
+import { RecordedSteps } from "./job-steps";
 
 const PATH = "/queues/{topic}/jobs/{partition}/{offset}";
+const RERUN_STEPS: [Schemas["RerunSteps"], string][] = [
+  ["safe", "The replay-safe ones, whose data may have changed"],
+  ["none", "None; resume from the checkpoint"],
+  ["all", "All, which repeats their side effects"],
+];
 
 /** Links to the job that a header names as TOPIC/PARTITION/OFFSET/ID. */
 function jobLink(header = ""): JSX.Element | undefined {
@@ -100,31 +106,46 @@ function pollMs({ ended, pipeline, warnings }: Output<typeof PATH>): number {
 function Commands({
   at,
   job: { position, state, ended, retried_as, pipeline, step_of, dropped },
+  hasSteps,
 }: {
   at: Position;
   job: Schemas["Job"];
+  hasSteps: boolean;
 }): JSX.Element {
   const can = useCan();
   const noun = pipeline ? "pipeline" : "job";
   // A failed join runs again only with its whole pipeline, so retrying one member would not finish that.
   const isResumed = step_of?.pipeline?.state === "failed" && can("publish", parsePosition(step_of.position).topic);
   const first = isResumed ? step_of.position : pipeline && position;
-  const resubmit = async (refire: boolean): Promise<void> => {
+  const resubmit = async (refire: boolean, rerun_steps?: Schemas["RerunSteps"]): Promise<void> => {
     if (first) {
-      const steps = await post(`${PATH}/pipeline/retry`, { ...parsePosition(first), refire });
+      const steps = await post(`${PATH}/pipeline/retry`, { ...parsePosition(first), refire, rerun_steps });
       done(`Retried ${counted(steps.changed, "step")}.`, steps);
       go(link(`jobs/${first}`));
       return;
     }
-    const response = await post(`${PATH}/retry`, { ...at, refire });
+    const response = await post(`${PATH}/retry`, { ...at, refire, rerun_steps });
     done(`${response.duplicate ? "Already retried" : "Retried"} as ${response.position}.`, response);
     go(link(`jobs/${response.position}`));
   };
-  const retry = (): Promise<void> =>
-    resubmit(false).catch((error: unknown) => {
+  const retry = (rerun_steps?: Schemas["RerunSteps"]): Promise<void> =>
+    resubmit(false, rerun_steps).catch((error: unknown) => {
       if (!(error instanceof ApiError && error.message.startsWith("refire:"))) throw error;
       const body = <p>This {noun} may have fired. A retry drives the hardware again.</p>;
-      ask({ title: `Fire ${position} again?`, confirm: "Fire again", tone: "danger", body, run: () => resubmit(true) });
+      ask({
+        title: `Fire ${position} again?`,
+        confirm: "Fire again",
+        tone: "danger",
+        body,
+        run: () => resubmit(true, rerun_steps),
+      });
+    });
+  const askToRetry = (): void =>
+    ask({
+      title: `Retry ${position}?`,
+      confirm: "Retry",
+      body: <Field name="rerun_steps" label="Finished steps that run again" value="safe" options={RERUN_STEPS} />,
+      run: ({ rerun_steps }) => retry(rerun_steps as Schemas["RerunSteps"]),
     });
   const cancel = async ({ reason }: Values): Promise<void> =>
     done(
@@ -148,7 +169,7 @@ function Commands({
         </Command>
       )}
       {(canRetry || pipeline?.state === "failed") && !dropped && (
-        <Command icon={RotateCcw} tone="primary" run={retry}>
+        <Command icon={RotateCcw} tone="primary" run={hasSteps ? askToRetry : retry}>
           {first ? "Retry failed steps" : "Retry"}
         </Command>
       )}
@@ -160,6 +181,13 @@ export function Job({ position }: { position: string }): JSX.Element {
   const at = parsePosition(position);
   const loading = useGet(PATH, at, pollMs);
   const [job, can] = [loading.data, useCan()];
+  const hasEnded = Boolean(job?.ended) || Boolean(job?.handover);
+  const steps = useLoad(
+    job ? `${position} ${hasEnded}` : null,
+    (signal) => get(`${PATH}/steps`, at, signal),
+    hasEnded ? Infinity : 1_000,
+  );
+  const hasSteps = Boolean(steps.data?.calls.length) || Boolean(steps.data?.checkpoint);
   return (
     <Page
       title={`Job ${job?.status?.job_id || inTopic(position)}`}
@@ -176,7 +204,7 @@ export function Job({ position }: { position: string }): JSX.Element {
               <GitFork size={14} />
               Lineage
             </a>
-            {can("publish", at.topic) && <Commands at={at} job={job} />}
+            {can("publish", at.topic) && <Commands at={at} job={job} hasSteps={hasSteps} />}
           </>
         )
       }
@@ -186,6 +214,9 @@ export function Job({ position }: { position: string }): JSX.Element {
           <>
             <Summary job={job} />
             {job.pipeline && <Timeline at={at} />}
+            {steps.error?.status !== 403 && (steps.data ?? steps.error) && (
+              <Loaded from={steps}>{(steps) => <RecordedSteps steps={steps} />}</Loaded>
+            )}
             <Attempts at={at} job={job} />
             <div class="columns">
               <Card title="Input">
