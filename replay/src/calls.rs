@@ -1,13 +1,15 @@
-//! The calls of a job: those that its worker has recorded in the result's header, and those that are steps of its pipeline.
+//! The calls of a job: the side calls in its result's header, its recorded steps with side effects, and the steps of its
+//! pipeline.
 
 use std::collections::{BTreeMap, HashMap};
 
 use arqon_admin::Error;
 use arqon_compare::{Call, Calls, Outcome};
 use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_SCHEMA};
+use arqon_proto::wire::{StepRecord, StepSource};
 use arqon_proto::{
-    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, LARGE_PAYLOAD_LABEL,
-    NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_derived_id, parse_retry_id, wire,
+    ArtifactName, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER,
+    LARGE_PAYLOAD_LABEL, NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_derived_id, parse_retry_id, wire,
 };
 use arqon_sdk::{Client, Event, TOMBSTONE_HEADER};
 use base64::Engine;
@@ -17,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::contents::load;
-use crate::pipeline::{application_headers, json_text, without_artifact_positions};
+use crate::pipeline::{application_headers, json_text};
 
 /// The names of the options in reports and rules.
 const OPTION_HEADERS: [(&str, &str); 8] = [
@@ -41,6 +43,8 @@ struct Header {
     /// The job has tested that, live or replayed.
     tests_effects: bool,
     problem: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_steps: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -113,6 +117,11 @@ impl Header {
     }
 }
 
+/// Whether the job of this result has recorded steps. `None` if the result does not say.
+pub(crate) fn has_steps(result: &Event) -> Option<bool> {
+    Header::of(result).map(|header| header.has_steps)
+}
+
 impl Entry {
     fn into_call(self, caller: Option<String>) -> MadeCall {
         let payload = self.text.map(String::into_bytes).or_else(|| STANDARD.decode(self.base64?).ok());
@@ -165,8 +174,9 @@ pub(crate) async fn copy_arguments(client: &Client, result: &mut Event) -> Resul
 }
 
 /// The calls of a job that is replayed by itself. The arguments of its handover are part of its result.
-pub(crate) async fn of_result(client: &Client, result: &Event) -> Result<Calls, Error> {
+pub(crate) async fn of_result(client: &Client, result: &Event, recording: &[StepRecord]) -> Result<Calls, Error> {
     let mut made = MadeCalls::default();
+    made.add_steps(recording, |call| call.replay_safe);
     if result.headers.get(CALLS_HEADER).is_some_and(|header| header != "{}") {
         let mut result = result.clone();
         copy_arguments(client, &mut result).await?;
@@ -239,6 +249,18 @@ impl MadeCalls {
         self.calls.extend(calls.map(|call| MadeCall { is_guarded: header.tests_effects, ..call }));
     }
 
+    /// Adds the task's own calls of steps with side effects. A replay does not get to those inside them.
+    pub(crate) fn add_steps(&mut self, recording: &[StepRecord], is_safe: impl Fn(&StepRecord) -> bool) {
+        self.problem = self.problem.take().or_else(|| crate::steps::refusal(recording));
+        for call in recording.iter().filter(|call| call.parent.is_empty() && !is_safe(call)) {
+            self.is_result_assumed |= call.source() == StepSource::Assumed;
+            let arguments = call.arguments.clone().unwrap_or_default();
+            let event = Event { topic: call.name.as_str().into(), time_ms: call.time_ms, ..Event::from(*arguments) };
+            let event = Some(Event { schema: "".into(), ..event }.into());
+            self.calls.push(MadeCall { event, are_options_unknown: true, ..MadeCall::default() });
+        }
+    }
+
     /// Converts them for comparison, with their large payloads and artifacts.
     pub(crate) async fn load(self, client: &Client) -> Result<Calls, Error> {
         let mut made = Vec::new();
@@ -296,7 +318,7 @@ async fn arguments_of(client: &Client, call: &Event, members: Vec<wire::Event>) 
         let comma = if fields.trim_start().starts_with('}') { "" } else { "," };
         text = format!("{{\"$members\":[{}]{comma}{fields}", results.join(","));
     }
-    arguments.payload = without_artifact_positions(&text).into_owned().into();
+    arguments.payload = ArtifactName::without_positions(&text).into_owned().into();
     Ok(Some(arguments))
 }
 

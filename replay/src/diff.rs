@@ -130,6 +130,10 @@ impl Diff {
         if let Some(missed) = self.summary.verdict.could_have_missed.as_mut().filter(|_| !skipped.is_empty()) {
             *missed += &format!(" The code of {skipped} was not run, so only the calls to it were evaluated.");
         }
+        for sentence in self.found.step_uses.sentences() {
+            let missed = self.summary.verdict.could_have_missed.get_or_insert_default();
+            missed.extend([if missed.is_empty() { "" } else { " " }, &sentence]);
+        }
         // An app's version is new on all of its queues, and its promotion requires evidence for each.
         if self.plan.selection.is_none() || !self.plan.app.is_empty() || self.summary.counts.both_succeeded() == 0 {
             return;

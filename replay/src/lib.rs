@@ -38,6 +38,7 @@ mod score;
 mod skipped;
 mod start;
 mod status;
+mod steps;
 pub mod verdict;
 mod wait;
 
@@ -63,4 +64,5 @@ pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};
 pub use status::{
     Throughput, document, promotion_document, retired_operators, status, status_document, steps_document,
 };
+pub use steps::{StepSummary, StepUses};
 pub use wait::until_done;

@@ -11,6 +11,7 @@
 //! A *case* is one source event with all that it caused. The *plan* says which version runs each queue's steps. The
 //! *driver* is the client that runs the cases.
 
+mod budget;
 mod call;
 mod calls;
 mod case;
@@ -24,13 +25,14 @@ mod journal;
 mod options;
 mod outcomes;
 mod plan;
+mod recordings;
 mod runner;
 mod start;
 mod trial;
 mod walk;
 
+pub(crate) use case::application_headers;
 pub use case::{Case, Cases, Step, Trace, Via, is_same};
-pub(crate) use case::{application_headers, find_artifact_names, without_artifact_positions};
 pub(super) use compare::read_trials;
 pub use drive::drive;
 pub use edges::Edges;
@@ -38,11 +40,13 @@ pub use finals::{FinalResult, Finals};
 pub(crate) use history::Picker;
 pub use history::history;
 pub(super) use journal::Trials;
-pub(crate) use journal::unplanned_queues;
+pub(crate) use journal::{step_uses, unplanned_queues};
 pub use options::PipelineOptions;
 pub(crate) use outcomes::json_text;
-pub use plan::{Action, Edge, MissingWorker, NotRun, Plan, PlanOptions, Queue, Selection, Shape};
-pub(crate) use plan::{Operator, missing_workers};
+pub use plan::{
+    Action, Edge, MissingWorker, NotRun, Plan, PlanOptions, Queue, Selection, Shape, StepOptions, StepRule,
+};
+pub(crate) use plan::{Operator, Side, missing_workers};
 pub(crate) use start::submit;
 pub use start::{check_declarations, start};
 pub use walk::MEMBERS_UNREAD_HEADER;

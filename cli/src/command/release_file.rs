@@ -8,6 +8,7 @@ use arqon_admin::read_text;
 use arqon_compare::Rules;
 use arqon_proto::wire::CanaryScore;
 use arqon_replay::app::ReleaseSettings;
+use arqon_replay::pipeline::StepOptions;
 use arqon_replay::{CanaryOptions, Check, DiffOptions, parse_filter};
 use serde::Deserialize;
 
@@ -16,8 +17,8 @@ use crate::Failure;
 use crate::time::parse_duration;
 
 const DEFAULT_NAME: &str = "arqon-release.toml";
-const KEYS: [&str; 9] =
-    ["sample", "min_jobs", "if", "baseline", "recorded", "allow_unevaluated", "rule", "score", "canary"];
+const KEYS: [&str; 10] =
+    ["sample", "min_jobs", "if", "baseline", "recorded", "allow_unevaluated", "rule", "score", "canary", "step"];
 const SCORE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const CANARY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(3_600);
 
@@ -36,6 +37,8 @@ pub(super) struct ReleaseFile {
     rule: Option<toml::Value>,
     score: Vec<Score>,
     canary: Option<Canary>,
+    #[serde(rename = "step")]
+    pub steps: BTreeMap<String, StepOptions>,
 }
 
 /// The fields are those of [`ScoreArgs`].
@@ -238,6 +241,7 @@ mod tests {
             ("[[rule]]\nschema = '*'\nignore = ['(call mail).to']", "schema = \"call:NAME\""),
             ("[[score]]\nnot_worse_by = 1.0", "either `expression` or `command`"),
             ("[canary]\nshare = '10'", "canary.share"),
+            ("[step.ask]\nmax_call = 3", "unknown field `max_call`"),
             ("[canary]\nshare = '100%'", "canary.share"),
             ("[canary]\nshare = '5%'\nsample = 9", "unknown field `sample`"),
         ] {

@@ -8,7 +8,7 @@
 //! A job or result lists its artifacts in one header, separated by spaces. The leader validates the names and stores
 //! the earliest time in the record's broker metadata, so the artifacts are retained as long as the record.
 
-use std::{fmt, str::FromStr};
+use std::{borrow::Cow, fmt, str::FromStr};
 
 use crate::{check_topic, jobs::job::BadJobHeader, limits};
 
@@ -22,6 +22,8 @@ pub const ARTIFACT_CHUNK_SCHEMA: &str = "arqonbus.artifact.chunk.v1";
 pub const ARTIFACT_MANIFEST_SCHEMA: &str = "arqonbus.artifact.manifest.v1";
 /// Schema of the event that follows a manifest and is used to look the artifact up.
 pub const ARTIFACT_SEAL_SCHEMA: &str = "arqonbus.artifact.seal.v1";
+
+const DIGEST_TEXT_SIZE: usize = 64;
 
 /// Where an artifact is, and what its content must be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -44,6 +46,30 @@ pub struct ArtifactName {
 pub struct BadArtifactName(&'static str);
 
 impl ArtifactName {
+    /// The names in `text`, each after its position and size.
+    pub fn find_all(text: &str) -> impl Iterator<Item = (usize, usize, Self)> {
+        text.match_indices("artifact:v1:").filter_map(move |(start, _)| {
+            let (last_colon, _) = text[start..].match_indices(':').nth(5)?;
+            let size = last_colon + 1 + DIGEST_TEXT_SIZE;
+            Some((start, size, text.get(start..start + size)?.parse().ok()?))
+        })
+    }
+
+    /// A name says where and when its artifact was uploaded. This keeps only the digest of each name in `text`.
+    #[must_use]
+    pub fn without_positions(text: &str) -> Cow<'_, str> {
+        let mut shortened = String::new();
+        let mut copied = 0;
+        for (start, size, _) in Self::find_all(text) {
+            if start >= copied {
+                shortened.push_str(&text[copied..start]);
+                shortened.push_str("artifact:");
+                copied = start + size - DIGEST_TEXT_SIZE;
+            }
+        }
+        if copied == 0 { Cow::Borrowed(text) } else { Cow::Owned(shortened + &text[copied..]) }
+    }
+
     /// How every name begins.
     pub const PREFIX: &str = "artifact:v1:";
 

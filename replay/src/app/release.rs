@@ -20,7 +20,7 @@ use super::Change;
 use super::replays::delete_superseded;
 use super::status::{describe, has_workers, record, record_of, require_known, served_queues, version_in};
 use crate::candidate::Candidate;
-use crate::pipeline::Queue;
+use crate::pipeline::{Queue, StepOptions};
 use crate::{CanaryOptions, Diff, Judgement, PromoteOptions, Replay, safety};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,6 +37,8 @@ pub struct ReleaseSettings {
     pub baseline: bool,
     /// The queues that are not run although they may be.
     pub recorded: Vec<String>,
+    /// By the name of a recorded step.
+    pub steps: BTreeMap<String, StepOptions>,
     /// Lets the tasks that the live version has too pass without a replayed job.
     pub allow_unevaluated: bool,
     /// Discards the version's replays, and releases it even if it was rolled back or replaced.

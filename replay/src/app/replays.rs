@@ -105,9 +105,9 @@ async fn replay_pipelines(
             Selection { source, sample: options.sample, limit_jobs: options.limit_jobs, ..Default::default() };
         let steps = PlanOptions {
             app: Some((app.name.clone(), version.to_owned())),
-            operators: Vec::new(),
             recorded: options.recorded.clone(),
             baseline: options.baseline,
+            ..PlanOptions::default()
         };
         let one = PipelineOptions { selection, steps, from: options.from, ..Default::default() };
         plans.push(one.plan(connect).await.map_err(|error| error.at(format!("--pipeline {task}")))?);

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use arqon_admin::{CLOCK_SKEW_MS, Error};
 use arqon_compare::{Job, Outcome};
-use arqon_proto::wire::{self, Cause, OperatorStatus, ReplayPhase};
+use arqon_proto::wire::{self, Cause, OperatorStatus, ReplayPhase, StepRecord};
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, From};
 
 use super::{Producer, Reference, Tally};
 use crate::inputs::Inputs;
-use crate::{Replay, calls, contents, publish_times};
+use crate::pipeline::Side;
+use crate::steps::has_run;
+use crate::{Replay, StepUses, calls, contents, publish_times, steps};
 
 /// Adds the results of the replay and of its `baseline`, and then the original ones.
 pub(super) async fn read(
@@ -25,9 +27,12 @@ pub(super) async fn read(
     let mut originals =
         Originals { client, replay, topic, first_ms: tally.found.times_ms[0], operators: BTreeSet::new() };
     originals.choose(known, tally).await?;
-    let (jobs, operators) = read_replayed(client, replay, |job, outcome| tally.put_new(job, outcome)).await?;
+    let mut uses = StepUses::default();
+    let put = |job, outcome| tally.put_new(job, outcome);
+    let (jobs, operators) = read_replayed(client, replay, (&mut uses, Side::New), put).await?;
     if let Some(baseline) = baseline {
-        read_replayed(client, baseline, |job, outcome| tally.put_baseline(job, outcome, baseline)).await?;
+        let put = |job, outcome| tally.put_baseline(job, outcome, baseline);
+        read_replayed(client, baseline, (&mut uses, Side::Old), put).await?;
         tally.put_inputs(Inputs::new(client, &replay.spec.source, None), jobs.keys().copied().collect()).await?;
         if !baseline.has_ended() {
             tally.found.warnings.push(format!(
@@ -41,17 +46,26 @@ pub(super) async fn read(
     if !replay.selects_all_jobs() && replay.state.phase() == ReplayPhase::Done {
         tally.comparison.add_missing(replay.completion().0.saturating_sub(jobs.len() as u64));
     }
+    tally.found.step_uses = uses;
     originals.add(jobs, &operators, tally).await?;
     Ok(())
 }
 
-/// The jobs that have a new result, and whether their original one has been found.
-type Replayed = HashMap<Job, bool>;
+/// The jobs that have a new result.
+type Replayed = HashMap<Job, ReplayedJob>;
+
+struct ReplayedJob {
+    /// Whether its original result has been found.
+    is_found: bool,
+    /// As in [`Reference`].
+    has_new_data: bool,
+}
 
 /// Calls `put` with the first result of each job. Also returns the IDs of the operators that produced the results.
 async fn read_replayed(
     client: &Client,
     replay: &Replay,
+    (uses, side): (&mut StepUses, Side),
     mut put: impl FnMut(Job, Option<Outcome>) -> Result<(), Error>,
 ) -> Result<(Replayed, BTreeSet<String>), Error> {
     let id = replay.id();
@@ -60,10 +74,13 @@ async fn read_replayed(
     let mut results = results_since(client, &replay.spec.results, Some(replay.state.created_ms)).await?;
     while let Some(event) = results.next().await? {
         if let Some(cause) = event.cause.as_deref().filter(|cause| cause.replay_id == id)
-            && jobs.insert(job_of(cause), false).is_none()
+            && !jobs.contains_key(&job_of(cause))
         {
+            let (outcome, recording) = outcome_of(client, replay, &event).await?;
+            uses.add_run(side, &recording);
+            jobs.insert(job_of(cause), ReplayedJob { is_found: false, has_new_data: recording.iter().any(has_run) });
             insert_name(&mut operators, &cause.operator_id);
-            put(job_of(cause), outcome_of(client, &event).await?)?;
+            put(job_of(cause), outcome)?;
         }
     }
     Ok((jobs, operators))
@@ -125,11 +142,11 @@ impl Originals<'_> {
     /// operators that replayed them.
     async fn add(&self, mut jobs: Replayed, replayers: &BTreeSet<String>, tally: &mut Tally<'_>) -> Result<(), Error> {
         let Replay { spec, .. } = self.replay;
-        let put = |tally: &mut Tally<'_>, job, id: &str, version: &str, recorded| {
+        let put = |tally: &mut Tally<'_>, job, id: &str, version: &str, recorded, has_new_data| {
             let is_own = version == spec.version && (replayers.contains(id) || self.operators.contains(id));
             let producers = vec![Producer { topic: &spec.source, id, version, is_own }];
             let ran = std::slice::from_ref(&spec.source);
-            tally.put_reference(job, &Reference { recorded, producers, ran, ..Reference::default() })
+            tally.put_reference(job, &Reference { recorded, has_new_data, producers, ran, ..Reference::default() })
         };
         let selects_all_jobs = self.replay.selects_all_jobs();
         let is_unrestricted = self.replay.is_unrestricted();
@@ -150,10 +167,12 @@ impl Originals<'_> {
             // Such a result says nothing about any version.
             let is_ended = matches!(event.outcome(), arqon_sdk::Outcome::Cancelled | arqon_sdk::Outcome::Expired);
             match jobs.get_mut(&job) {
-                Some(is_found @ false) if counts && !is_ended => {
+                Some(ReplayedJob { is_found: is_found @ false, has_new_data }) if counts && !is_ended => {
                     *is_found = true;
                     remaining -= 1;
-                    put(tally, job, id, version, outcome_of(self.client, &event).await?)?;
+                    let (outcome, recording) = outcome_of(self.client, self.replay, &event).await?;
+                    tally.found.step_uses.add_recorded(&recording);
+                    put(tally, job, id, version, outcome, *has_new_data)?;
                 }
                 None if is_unrestricted && is_ended => _ = ended.insert(job),
                 None if selects_all_jobs && counts && missing_jobs.insert(job) => {
@@ -165,7 +184,7 @@ impl Originals<'_> {
         // A job that one group finished may expire for another group much later, so the missing jobs are only known now.
         for ((id, version), jobs) in missing {
             for job in jobs.into_iter().filter(|job| !ended.contains(job)) {
-                put(tally, job, &id, &version, Some(Outcome::default()))?;
+                put(tally, job, &id, &version, Some(Outcome::default()), false)?;
             }
         }
         tally.warn(ended.len(), "had been cancelled or had expired, and did not count");
@@ -190,10 +209,19 @@ async fn results_since(client: &Client, topic: &str, time_ms: Option<u64>) -> Re
     Ok(client.consumer(topic, options).await?.with_payload_references())
 }
 
-/// `None` if the result is unreadable.
-async fn outcome_of(client: &Client, result: &Event) -> Result<Option<Outcome>, Error> {
-    let calls = calls::of_result(client, result).await?;
-    Ok(contents::load(client, result).await?.map(|loaded| Outcome { calls, ..loaded }))
+/// The outcome, or `None` if the result is unreadable, and the job's calls of steps.
+async fn outcome_of(
+    client: &Client,
+    replay: &Replay,
+    result: &Event,
+) -> Result<(Option<Outcome>, Vec<StepRecord>), Error> {
+    // The calls of a dead letter are not compared, so it is not worth a request to find out whether it has any.
+    let recording = match calls::has_steps(result) {
+        Some(true) => steps::read(client, &replay.spec.source, result).await?.into_recording(),
+        _ => Vec::new(),
+    };
+    let calls = calls::of_result(client, result, &recording).await?;
+    Ok((contents::load(client, result).await?.map(|loaded| Outcome { calls, ..loaded }), recording))
 }
 
 fn job_of(cause: &Cause) -> Job {

@@ -9,7 +9,7 @@ use crate::inputs::Inputs;
 use crate::live::LiveVersions;
 use crate::pipeline::{Action, Plan};
 use crate::results::payload_of;
-use crate::{DiffOptions, Replay};
+use crate::{DiffOptions, Replay, StepUses};
 
 const ERROR_LENGTH_MAX: usize = 200;
 
@@ -48,6 +48,8 @@ pub(crate) struct Reference<'a> {
     pub producers: Vec<Producer<'a>>,
     /// A fresh run of the live version.
     pub rerun: Option<Outcome>,
+    /// The new version has run recorded steps, and so has seen other data than the recorded run.
+    pub has_new_data: bool,
     pub ran: &'a [String],
     pub not_run: &'a [String],
     pub diverged_at: Option<&'a str>,
@@ -74,6 +76,8 @@ pub struct Found {
     pub not_live_count: usize,
     /// Recorded jobs that have expected values.
     pub labelled_count: usize,
+    /// The recorded steps inside tasks.
+    pub step_uses: StepUses,
     pub warnings: Vec<String>,
 }
 
@@ -91,6 +95,8 @@ pub(crate) struct Tally<'a> {
     outage_counts: [u64; 2],
     /// The other successes of the live version.
     intact_count: u64,
+    /// The jobs that differ from a recorded run, which has seen other data.
+    outdated_count: usize,
     diverged_at: HashMap<Job, String>,
     /// The jobs that belong to no group, because retention has removed their inputs.
     expired: HashSet<Job>,
@@ -119,6 +125,7 @@ impl<'a> Tally<'a> {
             baseline_mismatch_count: 0,
             outage_counts: [0; 2],
             intact_count: 0,
+            outdated_count: 0,
             diverged_at: HashMap::new(),
             expired: HashSet::new(),
         })
@@ -189,6 +196,7 @@ impl<'a> Tally<'a> {
         let class = self.compare(job, reference, is_live_success).map_err(Error::failed)?;
         self.outage_counts[usize::from(is_live)] += u64::from(is_success && class == Some(Class::BothFailed));
         self.intact_count += u64::from(is_live_success && class != Some(Class::BothFailed));
+        self.outdated_count += usize::from(reference.has_new_data && rerun.is_none() && class == Some(Class::Changed));
         self.count_steps(job, reference, class);
         Ok(())
     }
@@ -211,7 +219,7 @@ impl<'a> Tally<'a> {
     fn compare(
         &mut self,
         job: Job,
-        Reference { recorded, rerun, stale, ran, .. }: &Reference<'_>,
+        Reference { recorded, rerun, has_new_data, stale, ran, .. }: &Reference<'_>,
         is_live_success: bool,
     ) -> Result<Option<Class>, arqon_compare::Error> {
         let Some(old) = rerun.as_ref().or(recorded.as_ref()) else {
@@ -235,7 +243,9 @@ impl<'a> Tally<'a> {
                 let reason = format!("the job is handed over to {topic}, which the new version does not have");
                 self.comparison.put_partial(job, [old, new].map(only_calls).each_ref(), &reason)
             }
-            (None, Some(recorded)) if is_live_success => self.comparison.put_rerun(job, old, recorded),
+            (None, Some(recorded)) if is_live_success && (!has_new_data || old.failure.is_some()) => {
+                self.comparison.put_rerun(job, old, recorded)
+            }
             (None, _) => self.comparison.put_old(job, old),
         }
     }
@@ -298,6 +308,10 @@ impl<'a> Tally<'a> {
         self.warn(self.found.own_count, &format!("had results of {operator} itself, which a promotion ignores"));
         self.warn(self.found.not_live_count, "had results of a retired or rolled-back version, and did not count");
         self.warn(self.baseline_mismatch_count, "had no baseline, because it ran on another version than the original");
+        self.warn(
+            self.outdated_count,
+            "ran steps that the old version did not run again, so differences may come from changed data",
+        );
         // If a quarter of the jobs are intact successes of the live version, the earlier ones only have outdated inputs.
         let [earlier, live] = self.outage_counts;
         let outage_count = live + if 3 * self.intact_count >= earlier { 0 } else { earlier };
@@ -311,7 +325,10 @@ impl<'a> Tally<'a> {
         if !self.replay.has_ended() {
             self.found.warnings.push("the replay is not done yet; these are partial results".to_owned());
         }
-        let Self { comparison, mut found, diverged_at, mut expired, .. } = self;
+        let Self { plan, comparison, mut found, diverged_at, mut expired, .. } = self;
+        for (name, rule) in plan.step_rules.iter().filter(|(_, rule)| !rule.code.is_empty()) {
+            found.step_uses.declare(name, &rule.code, rule.old_code.as_deref());
+        }
         let (mut summary, mut jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
         // Without noise, the groups are not tested.
         expired.retain(|_| !summary.verdict.paths.is_empty());

@@ -3,6 +3,7 @@
 //! An artifact's name says where it was uploaded, so it changes on another bus. Names occur in headers and in text
 //! payloads, which includes large payloads that are themselves artifacts.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -14,17 +15,17 @@ use arqon_proto::wire::ErrorCode;
 use arqon_sdk::{Client, Event};
 use ring::digest::{Context, SHA256};
 
-use crate::pipeline::{Case, find_artifact_names};
+use crate::pipeline::Case;
 
 fn names_in(text: &str) -> Vec<ArtifactName> {
-    find_artifact_names(text).map(|(_, _, name)| name).collect()
+    ArtifactName::find_all(text).map(|(_, _, name)| name).collect()
 }
 
 /// `None` if `text` has none of the `names`.
 fn renamed(text: &str, names: &HashMap<[u8; 32], ArtifactName>) -> Option<String> {
     let mut result = String::new();
     let mut end = 0;
-    for (start, size, name) in find_artifact_names(text) {
+    for (start, size, name) in ArtifactName::find_all(text) {
         if let (Some(before), Some(new)) = (text.get(end..start), names.get(&name.digest)) {
             result.push_str(before);
             result.push_str(&new.to_string());
@@ -34,10 +35,14 @@ fn renamed(text: &str, names: &HashMap<[u8; 32], ArtifactName>) -> Option<String
     (end > 0).then(|| format!("{result}{}", &text[end..]))
 }
 
-fn events_of(case: &Case) -> Vec<&Event> {
+fn events_of(case: &Case) -> Vec<Cow<'_, Event>> {
     let mut events = Vec::new();
     for step in &case.recorded.steps {
-        events.extend([&step.input].into_iter().chain(step.members.iter().flatten()).chain(&step.result));
+        events.extend(
+            [&step.input].into_iter().chain(step.members.iter().flatten()).chain(&step.result).map(Cow::Borrowed),
+        );
+        let values = step.recording.iter().flat_map(|call| [&call.arguments, &call.value]).flatten();
+        events.extend(values.map(|value| Cow::Owned(Event::from((**value).clone()))));
     }
     events
 }
@@ -52,7 +57,7 @@ fn names_of(case: &Case) -> Vec<ArtifactName> {
 }
 
 fn large_payloads_of(case: &Case) -> Vec<ArtifactName> {
-    events_of(case).into_iter().filter_map(Event::payload_reference).flat_map(names_in).collect()
+    events_of(case).iter().filter_map(|event| event.payload_reference()).flat_map(names_in).collect()
 }
 
 /// The directory of artifacts.
@@ -176,6 +181,11 @@ impl Uploader {
             for event in [&mut step.input].into_iter().chain(step.members.iter_mut().flatten()).chain(&mut step.result)
             {
                 self.rename(event);
+            }
+            for value in step.recording.iter_mut().flat_map(|call| [&mut call.arguments, &mut call.value]).flatten() {
+                let mut event = Event::from(std::mem::take(&mut **value));
+                self.rename(&mut event);
+                **value = event.into();
             }
         }
         Ok(())

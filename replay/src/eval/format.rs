@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, HashSet};
 
 use arqon_compare::Job;
-use arqon_proto::{EventType, Outcome, wire};
+use arqon_proto::wire::{self, StepRecord, StepState};
+use arqon_proto::{EventType, Outcome};
 use arqon_sdk::Event;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -20,7 +21,7 @@ use super::json::{parse, problem_of};
 use crate::pipeline::{Case, Selection, Shape, Step, Trace, Via};
 
 pub(super) const FORMAT: &str = "arqonbus.eval";
-pub(super) const VERSION: u64 = 1;
+pub(super) const VERSION: u64 = 2;
 pub(super) const HEADER_FILE: &str = "set.json";
 pub(super) const CASES_FILE: &str = "cases.jsonl";
 
@@ -60,9 +61,40 @@ struct StoredStep {
     members: Option<Vec<StoredEvent>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     parent: Option<usize>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    recording: Vec<StoredCall>,
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<StoredEvent>,
     via: Via,
+}
+
+/// A call of a recorded step. `id` and `parent` are in hex.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredCall {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    arguments: Option<StoredValue>,
+    code: String,
+    has_raised: bool,
+    id: String,
+    name: String,
+    occurrence: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    parent: String,
+    replay_safe: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<StoredValue>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredValue {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    headers: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -162,6 +194,7 @@ impl StoredStep {
             input: StoredEvent::new(&step.input),
             members: step.members.as_ref().map(|members| members.iter().map(StoredEvent::new).collect()),
             parent: step.parent,
+            recording: step.recording.iter().filter_map(StoredCall::new).collect(),
             result: step.result.as_ref().map(StoredEvent::new),
             via: step.via.clone(),
         }
@@ -176,23 +209,83 @@ impl StoredStep {
             members: members.transpose()?,
             result: self.result.map(StoredEvent::decode).transpose()?,
             has_run: false,
+            recording: self.recording.into_iter().map(StoredCall::decode).collect::<Result<_, _>>()?,
         })
+    }
+}
+
+fn decode_base64(field: &str, text: &str) -> Result<Bytes, String> {
+    STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("{field:?} is not base64: {error}"))
+}
+
+impl StoredCall {
+    /// `None` if the call was interrupted.
+    fn new(call: &StepRecord) -> Option<Self> {
+        let value = |value: &Option<Box<wire::Event>>| value.clone().map(|value| StoredValue::new(&(*value).into()));
+        (call.state() != StepState::Started).then(|| Self {
+            arguments: value(&call.arguments),
+            code: call.code.clone(),
+            has_raised: call.state() == StepState::Raised,
+            id: hex::encode(&call.id),
+            name: call.name.clone(),
+            occurrence: call.occurrence,
+            parent: hex::encode(&call.parent),
+            replay_safe: call.replay_safe,
+            value: value(&call.value),
+        })
+    }
+
+    fn decode(self) -> Result<StepRecord, String> {
+        let id = |text: &str| hex::decode(text).map(Bytes::from).map_err(|_| format!("the id {text:?} is not hex"));
+        let value = |value: StoredValue| value.decode().map(|event| Box::new(event.into()));
+        Ok(StepRecord {
+            arguments: self.arguments.map(value).transpose()?,
+            code: self.code,
+            state: if self.has_raised { StepState::Raised } else { StepState::Returned }.into(),
+            id: id(&self.id)?,
+            name: self.name,
+            occurrence: self.occurrence,
+            parent: id(&self.parent)?,
+            replay_safe: self.replay_safe,
+            value: self.value.map(value).transpose()?,
+            ..StepRecord::default()
+        })
+    }
+}
+
+impl StoredValue {
+    fn new(event: &Event) -> Self {
+        let text = str::from_utf8(&event.payload).ok().filter(|text| !text.contains('\0'));
+        Self {
+            base64: text.is_none().then(|| STANDARD.encode(&event.payload)),
+            headers: event.headers.clone().into_iter().collect(),
+            text: text.map(str::to_owned),
+        }
+    }
+
+    fn decode(self) -> Result<Event, String> {
+        let payload = match (self.text, self.base64) {
+            (Some(text), None) => Bytes::from(text),
+            (None, Some(text)) => decode_base64("base64", &text)?,
+            _ => return Err("an event needs exactly one of \"text\" and \"base64\"".to_owned()),
+        };
+        Ok(Event { payload, headers: self.headers.into_iter().collect(), ..Event::default() })
     }
 }
 
 impl StoredEvent {
     fn new(event: &Event) -> Self {
-        let text = str::from_utf8(&event.payload).ok().filter(|text| !text.contains('\0'));
+        let StoredValue { base64, headers, text } = StoredValue::new(event);
         Self {
-            base64: text.is_none().then(|| STANDARD.encode(&event.payload)),
+            base64,
             cause: event.cause.as_deref().map(StoredCause::new),
-            headers: event.headers.clone().into_iter().collect(),
+            headers,
             id: Uuid::from_bytes(event.id).to_string(),
             key: STANDARD.encode(&event.key),
             offset: event.offset,
             partition: event.partition,
             schema: event.schema.to_string(),
-            text: text.map(str::to_owned),
+            text,
             time_ms: event.time_ms,
             topic: event.topic.to_string(),
             r#type: event.r#type.into(),
@@ -200,27 +293,18 @@ impl StoredEvent {
     }
 
     fn decode(self) -> Result<Event, String> {
-        let bytes = |field: &str, text: &str| {
-            STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("{field:?} is not base64: {error}"))
-        };
-        let payload = match (self.text, self.base64) {
-            (Some(text), None) => Bytes::from(text),
-            (None, Some(text)) => bytes("base64", &text)?,
-            _ => return Err("an event needs exactly one of \"text\" and \"base64\"".to_owned()),
-        };
+        let value = StoredValue { base64: self.base64, headers: self.headers, text: self.text }.decode()?;
         Ok(Event {
             id: Uuid::try_parse(&self.id).map_err(|_| format!("the id {:?} is not a UUID", self.id))?.into_bytes(),
             topic: self.topic.into(),
             time_ms: self.time_ms,
             schema: self.schema.into(),
-            payload,
-            key: bytes("key", &self.key)?,
+            key: decode_base64("key", &self.key)?,
             r#type: EventType::try_from(self.r#type).map_err(|_| format!("unknown event type {}", self.r#type))?,
-            headers: self.headers.into_iter().collect(),
             cause: self.cause.map(StoredCause::decode).transpose()?.map(Box::new),
             partition: self.partition,
             offset: self.offset,
-            ..Event::default()
+            ..value
         })
     }
 }

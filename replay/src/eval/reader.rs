@@ -29,10 +29,12 @@ fn header_of(text: &str) -> Result<Header, Box<dyn std::error::Error>> {
     if given["format"] != FORMAT {
         return Err(format!("the format is {}, expected {FORMAT:?}", given["format"]).into());
     }
-    if given["version"] != VERSION {
-        return Err(
-            format!("the version is {}, and this binary reads {VERSION}; upgrade arqon", given["version"]).into()
-        );
+    if !given["version"].as_u64().is_some_and(|version| (1..=VERSION).contains(&version)) {
+        return Err(format!(
+            "the version is {}, and this binary reads 1 to {VERSION}; upgrade arqon",
+            given["version"]
+        )
+        .into());
     }
     let header: Header = serde_json::from_str(text)?;
     match unknown_key(&given, &serde_json::to_value(&header)?) {

@@ -74,7 +74,7 @@ pub async fn save(
     let mut saved = Saved::default();
     let mut cases = history(client.clone(), header.shape.clone(), selection);
     while let Some(mut case) = cases.try_next().await? {
-        case.copy_arguments(&client).await?;
+        case.complete(&client).await?;
         if case.recorded.unjudged.is_none() && !artifacts.download(&client, &case).await? {
             case.recorded.unjudged = Some("one of its artifacts is deleted or damaged".to_owned());
         }

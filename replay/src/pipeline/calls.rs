@@ -25,6 +25,8 @@ pub(super) struct Targets<'a> {
     without_value: BTreeSet<&'a str>,
     /// The queues that the new run reaches and its version lacks. What follows them was recorded by any earlier version.
     removed: BTreeSet<&'a str>,
+    /// By recorded step: whether the new version has called it `replay_safe`.
+    is_safe: BTreeMap<&'a str, bool>,
 }
 
 fn topic_of(step: &Step) -> &str {
@@ -53,7 +55,8 @@ impl<'a> Targets<'a> {
             returns_nothing.extend(own);
         }
         let without_value = returns_nothing.into_iter().filter_map(|(topic, is_empty)| is_empty.then_some(topic));
-        Self { not_run, without_value: without_value.collect(), removed }
+        let is_safe = new.steps.iter().flat_map(|step| &step.recording).map(|call| (&*call.name, call.replay_safe));
+        Self { not_run, without_value: without_value.collect(), removed, is_safe: is_safe.collect() }
     }
 
     pub(super) fn calls_of(&self, trace: &Trace) -> MadeCalls {
@@ -74,6 +77,7 @@ impl<'a> Targets<'a> {
             let is_run = !self.not_run.contains(topic);
             if is_run {
                 made.add_side_calls(topic, result);
+                made.add_steps(&step.recording, |call| *self.is_safe.get(&*call.name).unwrap_or(&call.replay_safe));
             }
             made.is_result_assumed |= step.has_assumed_result() && !step.returns_nothing();
             let Some(parent) = step.parent.filter(|_| !is_run || self.without_value.contains(topic)) else { continue };

@@ -7,9 +7,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use arqon_admin::Error;
 use arqon_compare::{Job, canonical_json};
 use arqon_proto::limits::PAYLOAD_SIZE_MAX;
+use arqon_proto::wire::StepRecord;
 use arqon_proto::{ARRAY_HEADERS, ArtifactName, CONTENT_HEADER, DTYPE_HEADER};
 use arqon_sdk::{Client, Event};
 use futures_util::stream::BoxStream;
+use prost::Message;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +20,6 @@ pub(super) const STEP_COUNT_MAX: usize = 250_000;
 /// A case whose steps have more bytes is unjudged.
 pub(super) const TRACE_SIZE_MAX: usize = 256 << 20;
 
-const DIGEST_TEXT_SIZE: usize = 64;
 const TRACING_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
 
 /// On the result of a step that is not run, if no result was recorded for its input.
@@ -55,6 +56,8 @@ pub struct Step {
     pub result: Option<Event>,
     /// Whether a worker ran it in this replay.
     pub has_run: bool,
+    /// The calls of recorded steps that the job has made inside its task.
+    pub recording: Vec<StepRecord>,
 }
 
 /// One run of a pipeline, as a tree.
@@ -81,11 +84,30 @@ pub struct Case {
 /// The cases of a replay.
 pub type Cases = BoxStream<'static, Result<Case, Error>>;
 
+impl Trace {
+    /// About how many bytes of memory it takes.
+    pub(super) fn size(&self) -> usize {
+        self.steps.iter().map(Step::size).sum()
+    }
+}
+
 impl Case {
-    /// Reads the arguments of the recorded side calls, so that the case no longer depends on their topics.
-    pub(crate) async fn copy_arguments(&mut self, client: &Client) -> Result<(), Error> {
-        for result in self.recorded.steps.iter_mut().filter_map(|step| step.result.as_mut()) {
+    /// Reads the arguments of the recorded side calls and the recordings, so that the case no longer depends on their topics.
+    pub(crate) async fn complete(&mut self, client: &Client) -> Result<(), Error> {
+        let Trace { steps, unjudged } = &mut self.recorded;
+        let mut size = 0;
+        for step in steps {
+            let Some(result) = step.result.as_mut().filter(|_| unjudged.is_none()) else { continue };
             crate::calls::copy_arguments(client, result).await?;
+            let stored = crate::steps::read(client, &step.input.topic, result).await?;
+            if stored.is_gone {
+                *unjudged = Some(format!("retention has removed the recorded steps of a job of {}", step.input.topic));
+            }
+            step.recording = stored.into_recording();
+            size += step.size();
+            if size > TRACE_SIZE_MAX {
+                *unjudged = Some(format!("the pipeline's steps have more than {} MiB", TRACE_SIZE_MAX >> 20));
+            }
         }
         Ok(())
     }
@@ -137,7 +159,8 @@ impl Step {
 
     /// About how many bytes of memory it takes. The members' payloads count at their own steps.
     pub(super) fn size(&self) -> usize {
-        memory_size(&self.input) + self.result.as_ref().map_or(0, memory_size)
+        let recording: usize = self.recording.iter().map(|call| size_of_val(call) + call.encoded_len()).sum();
+        memory_size(&self.input) + self.result.as_ref().map_or(0, memory_size) + recording
     }
 }
 
@@ -182,34 +205,11 @@ fn content(event: &Event) -> Content<'_> {
     }
     match str::from_utf8(&event.payload) {
         Ok(text) if !event.headers.contains_key(DTYPE_HEADER) => {
-            let text = without_artifact_positions(text);
+            let text = ArtifactName::without_positions(text);
             Content::Text(canonical_json(text.as_bytes()).map_or(text, Cow::Owned))
         }
         _ => Content::Binary(&event.payload),
     }
-}
-
-/// The artifact names in `text`, each with its position and size.
-pub(crate) fn find_artifact_names(text: &str) -> impl Iterator<Item = (usize, usize, ArtifactName)> {
-    text.match_indices("artifact:v1:").filter_map(move |(start, _)| {
-        let (last_colon, _) = text[start..].match_indices(':').nth(5)?;
-        let size = last_colon + 1 + DIGEST_TEXT_SIZE;
-        Some((start, size, text.get(start..start + size)?.parse::<ArtifactName>().ok()?))
-    })
-}
-
-/// An artifact's name says where and when it was uploaded. This keeps only its digest.
-pub(crate) fn without_artifact_positions(text: &str) -> Cow<'_, str> {
-    let mut shortened = String::new();
-    let mut copied = 0;
-    for (start, size, _) in find_artifact_names(text) {
-        if start >= copied {
-            shortened.push_str(&text[copied..start]);
-            shortened.push_str("artifact:");
-            copied = start + size - DIGEST_TEXT_SIZE;
-        }
-    }
-    if copied == 0 { Cow::Borrowed(text) } else { Cow::Owned(shortened + &text[copied..]) }
 }
 
 fn attached_digests(event: &Event) -> Vec<[u8; 32]> {
@@ -268,12 +268,9 @@ mod tests {
     #[test]
     fn a_step_with_other_members_or_application_headers_has_another_input() {
         let step = |header: &str, member: &str| Step {
-            parent: None,
-            via: Via::Source,
             input: event("{}", &[(header, "1")]),
             members: Some(vec![event(member, &[])]),
-            result: None,
-            has_run: false,
+            ..Step::default()
         };
         let recorded = step("arqonbus-parent", "[1]");
         assert!(recorded.has_input_of(&step("tracestate", "[ 1 ]")));

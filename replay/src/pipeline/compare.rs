@@ -11,6 +11,7 @@ use super::Plan;
 use super::calls::Claim;
 use super::journal::Trials;
 use super::trial::{Final, StepProducer, Trial};
+use crate::StepUses;
 use crate::diff::{Producer, Reference, Tally};
 use crate::inputs::{Input, Inputs};
 
@@ -58,6 +59,7 @@ async fn add_new_runs(client: &Client, trials: &Trials, tally: &mut Tally<'_>) -
         for edge in &trial.edited_edges {
             *edited_counts.entry(edge.clone()).or_default() += 1;
         }
+        trial.step_uses.iter().for_each(|uses| tally.found.step_uses.add(uses));
         if let Some(time_ms) = trial.old.as_ref().and(trial.input.as_ref()).map(|input| input.time_ms) {
             let [first, last] = tally.found.times_ms.map(|known| known.unwrap_or(time_ms));
             tally.found.times_ms = [first.min(time_ms), last.max(time_ms)].map(Some);
@@ -124,6 +126,7 @@ async fn reference_of<'a>(client: &Client, plan: &Plan, trial: &'a Trial) -> Res
         recorded,
         producers: trial.producers.iter().map(producer).collect(),
         rerun,
+        has_new_data: trial.step_uses.as_ref().is_some_and(StepUses::has_new_calls),
         ran: &trial.ran,
         not_run: &trial.not_run,
         diverged_at: trial.diverged_at.as_deref(),

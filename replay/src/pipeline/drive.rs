@@ -16,12 +16,11 @@ use tonic::Code;
 use uuid::Uuid;
 
 use super::feeder::is_transient;
-use super::journal::Journal;
-use super::plan::Side;
+use super::journal::{Journal, step_uses};
 use super::runner::{OpenCase, Runner};
 use super::trial::Trial;
 use super::walk::walk;
-use super::{Case, Cases, Plan, Step, Trace, history};
+use super::{Case, Cases, Plan, Trace, history};
 use crate::{Replay, waiting_reason};
 
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,6 +109,9 @@ async fn run_cases(
 ) -> Result<(), Error> {
     let (mut journal, finished) = Journal::open(&runner.client, replay, driver).await?;
     count.store(finished.len() as u64, Relaxed);
+    if !finished.is_empty() && runner.plan.call_caps().next().is_some() {
+        runner.budget.resume(&step_uses(&runner.client, replay).await?);
+    }
     let mut open = FuturesUnordered::<BoxFuture<'_, Result<Trial, Error>>>::new();
     let mut has_more = true;
     let mut is_reading = false;
@@ -129,7 +131,7 @@ async fn run_cases(
                 has_more = case.is_some();
                 if let Some(case) = case.transpose()?.filter(|case| !finished.contains(&case.job)) {
                     let share = runner.open_case();
-                    share.charge(case.recorded.steps.iter().map(Step::size).sum());
+                    share.charge(case.recorded.size());
                     open.push(Box::pin(run_case(share, case)));
                 }
             }
@@ -139,26 +141,41 @@ async fn run_cases(
 }
 
 async fn run_case(open: OpenCase<'_>, mut case: Case) -> Result<Trial, Error> {
-    case.copy_arguments(&open.runner.client).await?;
-    let Runner { plan, edges, .. } = open.runner;
-    let new = walk(&open, &case.recorded, Side::New).await?;
+    let Runner { client, plan, edges, .. } = open.runner;
+    // The cases of a set are complete.
+    if plan.selection.is_some() {
+        let size = case.recorded.size();
+        Box::pin(case.complete(client)).await?;
+        open.charge(case.recorded.size().saturating_sub(size));
+    }
+    case.recorded.steps.iter().for_each(|step| open.uses.lock().add_recorded(&step.recording));
+    let mut new = walk(&open, &case.recorded, None).await?;
     let mut trial = Trial::new(plan, &case, &new, None, None);
-    let needs_live = plan.live.is_some() && trial.needs_live_run(plan, &case.recorded);
+    let has_new_data = new.unjudged.is_none() && open.uses.lock().has_new_calls();
+    let needs_live = plan.live.is_some() && (has_new_data || trial.needs_live_run(plan, &case.recorded));
     let mut unplanned = unplanned_queue(plan, &new);
     let mut old = [None, None];
     for (trace, is_needed) in old.iter_mut().zip([needs_live, plan.has_baseline && new.unjudged.is_none()]) {
         if is_needed {
-            let again = walk(&open, &case.recorded, Side::Old).await?;
+            let again = walk(&open, &case.recorded, Some(&new)).await?;
+            new.unjudged = new.unjudged.or_else(|| cap_reached_by(&again));
             unplanned = unplanned.or(unplanned_queue(plan, &again));
             *trace = Some(again).filter(|again| plan.live.is_none() || is_live_run(plan, again));
         }
     }
     if let [live, baseline] = &old
-        && (live.is_some() || baseline.is_some())
+        && (live.is_some() || baseline.is_some() || new.unjudged.is_some())
     {
         trial = Trial::new(plan, &case, &new, live.as_ref(), baseline.as_ref());
     }
-    Ok(Trial { edited_edges: edges.edited_since(&case.recorded, &plan.shape), unplanned, ..trial })
+    let step_uses = Some(std::mem::take(&mut *open.uses.lock()));
+    Ok(Trial { edited_edges: edges.edited_since(&case.recorded, &plan.shape), unplanned, step_uses, ..trial })
+}
+
+/// If a cap stops the old version, the recorded run is no substitute: the new one has seen other data.
+fn cap_reached_by(trace: &Trace) -> Option<String> {
+    let mut calls = trace.steps.iter().flat_map(|step| &step.recording);
+    trace.unjudged.clone().filter(|_| calls.any(|call| call.replay_safe && call.state() == wire::StepState::Refused))
 }
 
 /// Whether the trace shows what the live version does. A step that it could not run has a recorded result, which counts

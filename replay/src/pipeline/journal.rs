@@ -16,7 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::trial::Trial;
-use crate::Replay;
+use crate::{Replay, StepUses};
 
 const SCHEMA: &str = "arqonbus.replay.trial.v1";
 const PART_HEADER: &str = "trial-part";
@@ -140,6 +140,17 @@ pub(crate) async fn unplanned_queues(client: &Client, replay: &Replay) -> Result
     })
     .await?;
     Ok(queues)
+}
+
+/// What the finished cases have done with their recorded steps.
+pub(crate) async fn step_uses(client: &Client, replay: &Replay) -> Result<StepUses, Error> {
+    let mut uses = StepUses::default();
+    read(client, replay, |trial| {
+        uses.add(&trial.step_uses.unwrap_or_default());
+        Ok(())
+    })
+    .await?;
+    Ok(uses)
 }
 
 /// Calls `visit` with each complete trial.

@@ -1,5 +1,6 @@
 //! What a pipeline replay runs: its cases, its queues and edges, and the version at each queue.
 
+mod step_rules;
 mod versions;
 mod workers;
 
@@ -12,12 +13,13 @@ use arqon_proto::wire::{ErrorCode, TopicDescription};
 use arqon_sdk::{Client, Event};
 use serde::{Deserialize, Serialize};
 
+pub use self::step_rules::{StepOptions, StepRule};
 use self::versions::Versions;
 pub use self::workers::MissingWorker;
 pub(crate) use self::workers::missing_workers;
 use super::Step;
-use crate::Replay;
 use crate::live::LiveVersions;
+use crate::{Replay, list_operators};
 
 /// Why the steps of a queue are not run. Plans and sets store these names, and reports show them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,6 +149,12 @@ pub struct Plan {
     /// Only in the replay of a release: the app's live version, which is empty before the first release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<String>,
+    /// By the name of a recorded step.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub step_rules: BTreeMap<String, StepRule>,
+    /// How often the earlier replays of its release have run each step that has a cap.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_calls: BTreeMap<String, u64>,
 }
 
 /// Where the steps of a queue get their results.
@@ -169,6 +177,8 @@ pub struct PlanOptions {
     /// The queues, tasks or operators that are not run.
     pub recorded: Vec<String>,
     pub baseline: bool,
+    /// By the name of a recorded step.
+    pub step_options: BTreeMap<String, StepOptions>,
 }
 
 /// A version of an operator, which is named by its type or ID.
@@ -192,7 +202,7 @@ impl fmt::Display for Operator {
 
 /// Which run of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(crate) enum Side {
     New,
     /// The version that the new one would replace.
     Old,
@@ -229,7 +239,10 @@ impl Plan {
         let steps = versions.actions(&shape, options)?;
         let app = options.app.as_ref().map(|(name, version)| format!("{name}@{version}")).unwrap_or_default();
         let removed = versions.removed(&shape, &steps);
-        Ok(Self { shape, selection, app, steps, has_baseline: options.baseline, removed, ..Self::default() })
+        let mut plan =
+            Self { shape, selection, app, steps, has_baseline: options.baseline, removed, ..Self::default() };
+        plan.set_step_rules(&options.step_options, &list_operators(&mut control).await?)?;
+        Ok(plan)
     }
 
     /// The plan that a replay was started with. `None` for a replay of one queue.

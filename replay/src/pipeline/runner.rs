@@ -7,15 +7,17 @@ use std::time::{Duration, Instant};
 use antidote::Mutex;
 use arqon_admin::{Connector, Control, Error};
 use arqon_proto::provenance::{REPLAY_MEMBERS_HEADER, REPLAY_STEP_HEADER, STEP_OF_HEADER};
+use arqon_proto::wire::StepRecording;
 use arqon_sdk::{Artifact, Client, Event};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit, SetOnce};
 
+use super::budget::{Budget, Purse};
 use super::feeder::Feeder;
 use super::plan::{Operator, Side};
 use super::{Edges, Plan, Step};
-use crate::{Replay, waiting_reason};
+use crate::{Replay, StepUses, waiting_reason};
 
 /// Above this many bytes of open traces, no case starts and only one continues.
 const OPEN_SIZE_MAX: usize = 256 << 20;
@@ -29,6 +31,7 @@ pub(super) struct Runner {
     pub client: Client,
     pub plan: Plan,
     pub edges: Edges,
+    pub budget: Budget,
     feeders: BTreeMap<(String, Operator), LazyFeeder>,
     open_jobs: Semaphore,
     open_size: AtomicUsize,
@@ -53,6 +56,7 @@ impl Runner {
             client,
             plan: plan.clone(),
             edges: Edges::compile(&plan.shape)?,
+            budget: Budget::new(plan),
             feeders: plan.runs().into_iter().map(|run| (run, LazyFeeder::default())).collect(),
             open_jobs: Semaphore::new(OPEN_JOB_COUNT_MAX),
             open_size: AtomicUsize::new(0),
@@ -108,13 +112,21 @@ impl Runner {
     }
 
     pub(super) fn open_case(&self) -> OpenCase<'_> {
-        OpenCase { runner: self, size: AtomicUsize::new(0), overdraft: OnceCell::new() }
+        OpenCase {
+            runner: self,
+            purse: self.budget.purse(),
+            uses: Mutex::default(),
+            size: AtomicUsize::new(0),
+            overdraft: OnceCell::new(),
+        }
     }
 }
 
 /// One case's share of the runner's memory. Dropping it returns that share.
 pub(super) struct OpenCase<'a> {
     pub runner: &'a Runner,
+    pub purse: Purse<'a>,
+    pub uses: Mutex<StepUses>,
     size: AtomicUsize,
     overdraft: OnceCell<()>,
 }
@@ -155,8 +167,13 @@ impl OpenCase<'_> {
     }
 
     /// Runs a step on a worker, and returns its result. `None` if that version was abandoned.
-    pub(super) async fn run(&self, step: &Step, operator: Operator) -> Result<Option<Event>, Error> {
-        let run = (step.input.topic.to_string(), operator);
+    pub(super) async fn run(
+        &self,
+        step: &Step,
+        operator: &Operator,
+        recording: &StepRecording,
+    ) -> Result<Option<Event>, Error> {
+        let run = (step.input.topic.to_string(), operator.clone());
         let lazy = self.runner.feeders.get(&run).ok_or_else(|| Error::failed("the plan does not run it").at(&run.0))?;
         lazy.wanted.notify_one();
         let feeder = lazy.started.wait().await;
@@ -168,6 +185,7 @@ impl OpenCase<'_> {
         if let Some(members) = &step.members {
             job = Box::pin(self.runner.client.with_replayed_members(job, members)).await?;
         }
+        let job = Box::pin(self.runner.client.with_recording(job, recording)).await?;
         tokio::select! {
             biased;
             _ = lazy.abandoned.wait() => Ok(None),

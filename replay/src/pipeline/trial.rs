@@ -9,6 +9,7 @@ use arqon_sdk::Event;
 
 use super::calls::{Claim, Targets, claims};
 use super::{Action, Case, Plan, Step, Trace, Via, is_same};
+use crate::StepUses;
 use crate::calls::MadeCalls;
 
 /// On the result of a live handover: the microseconds spent on submitting the next steps.
@@ -61,6 +62,8 @@ pub(super) struct Trial {
     /// A queue that a run has reached, and that the plan lacks.
     #[prost(string, optional, tag = "19")]
     pub unplanned: Option<String>,
+    #[prost(message, optional, tag = "20")]
+    pub step_uses: Option<StepUses>,
 }
 
 /// The end of one run through the pipeline.
@@ -327,7 +330,7 @@ mod tests {
 
     fn step(parent: Option<usize>, via: Via, topic: &str, input: &str, result: &str) -> Step {
         let event = |text: &str| Event { topic: topic.into(), payload: text.to_owned().into(), ..Default::default() };
-        Step { parent, via, input: event(input), members: None, result: Some(event(result)), has_run: true }
+        Step { parent, via, input: event(input), result: Some(event(result)), has_run: true, ..Step::default() }
     }
 
     fn trial(plan: &Plan, old: Vec<Step>, new: Vec<Step>, baseline: Option<Vec<Step>>) -> Trial {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use arqon_admin::Error;
 use arqon_proto::provenance::{CALLS_HEADER, HANDOVER_SCHEMA, REPLAY_REFUSED_HEADER};
+use arqon_proto::wire::StepRecord;
 use arqon_proto::{JOB_ID_HEADER, TopicClass, is_derived_id};
 use arqon_sdk::Event;
 use futures_util::future::BoxFuture;
@@ -18,6 +19,7 @@ use uuid::Uuid;
 use super::call::Handover;
 use super::case::{ASSUMED_HEADER, STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
 use super::plan::{Operator, Side};
+use super::recordings::{self, NewRun, recording_for};
 use super::runner::OpenCase;
 use super::{Action, NotRun, Step, Trace, Via};
 
@@ -30,16 +32,17 @@ const DEPTH_MAX: usize = 64;
 /// A chain may have this many handovers, and ten more for each recorded step. A new version may never end its recursion.
 const HANDOVER_COUNT_MAX: usize = 1_000;
 
-/// Runs the steps that follow from the source event of `recorded`.
-pub(super) async fn walk(case: &OpenCase<'_>, recorded: &Trace, side: Side) -> Result<Trace, Error> {
+/// Runs the steps that follow from the source event of `recorded`: on the new version, or after its run on the old one.
+pub(super) async fn walk(case: &OpenCase<'_>, recorded: &Trace, new: Option<&Trace>) -> Result<Trace, Error> {
     let source = recorded.steps.first().ok_or_else(|| Error::failed("a case has no steps"))?;
-    let step = Step { result: None, has_run: false, ..source.clone() };
+    let step = Step { result: None, has_run: false, recording: Vec::new(), ..source.clone() };
     if recorded.unjudged.is_some() {
         return Ok(Trace { steps: vec![step], unjudged: recorded.unjudged.clone() });
     }
     let walk = Walk {
         case,
-        side,
+        side: if new.is_some() { Side::Old } else { Side::New },
+        new: new.map(NewRun::of),
         recorded: Recorded::new(&recorded.steps),
         step_count: AtomicUsize::new(0),
         size: AtomicUsize::new(0),
@@ -53,12 +56,14 @@ struct Recorded<'a> {
     steps: &'a [Step],
     children: HashMap<(usize, Via), usize>,
     by_input: OnceLock<HashMap<u64, Vec<usize>>>,
+    has_recordings: bool,
 }
 
 impl<'a> Recorded<'a> {
     fn new(steps: &'a [Step]) -> Self {
         let children = steps.iter().enumerate().filter_map(|(index, it)| Some(((it.parent?, it.via.clone()), index)));
-        Self { steps, children: children.collect(), by_input: OnceLock::new() }
+        let has_recordings = steps.iter().any(|step| !step.recording.is_empty());
+        Self { steps, children: children.collect(), by_input: OnceLock::new(), has_recordings }
     }
 
     fn child(&self, parent: usize, via: Via) -> Option<usize> {
@@ -83,7 +88,7 @@ impl<'a> Recorded<'a> {
                 input.time_ms = self.steps[0].input.time_ms;
             }
         }
-        let step = Step { parent: None, via, input, members: None, result: None, has_run: false };
+        let step = Step { via, input, ..Step::default() };
         Box::new(Visit { step, counterpart })
     }
 
@@ -101,6 +106,12 @@ impl<'a> Recorded<'a> {
             by_input
         });
         by_input.get(&visit.step.input_hash())?.iter().copied().find(fits)
+    }
+
+    /// The calls of the job with this input, or else those of the counterpart.
+    fn recording_of(&self, visit: &Visit) -> &'a [StepRecord] {
+        let index = self.has_recordings.then(|| self.with_input_of(visit).or(visit.counterpart)).flatten();
+        index.map_or(&[], |index| &self.steps[index].recording)
     }
 
     /// For an input that was not recorded: the counterpart, or else any step of the same queue that has a result.
@@ -191,6 +202,7 @@ impl Stop {
 struct Walk<'a> {
     case: &'a OpenCase<'a>,
     side: Side,
+    new: Option<NewRun<'a>>,
     recorded: Recorded<'a>,
     step_count: AtomicUsize,
     size: AtomicUsize,
@@ -322,8 +334,14 @@ impl Walk<'_> {
     /// Runs the step on a worker. Returns false if it has no result, because no worker may run it.
     async fn run(&self, visit: &mut Visit, operator: Operator) -> Result<bool, Stop> {
         let topic = &visit.step.input.topic;
-        let result = self.case.run(&visit.step, operator).await.map_err(|error| Stop::of(error, topic))?;
-        let Some(result) = result else { return Ok(false) };
+        let recording =
+            recording_for(&self.case.runner.plan, &visit.step, self.recorded.recording_of(visit), self.new.as_ref());
+        let run = Box::pin(recordings::run(self.case, &visit.step, (self.side, &operator), recording)).await;
+        let Some((result, calls)) = run.map_err(|error| Stop::of(error, topic))? else { return Ok(false) };
+        visit.step.recording = calls;
+        if let Some(reason) = crate::steps::refusal(&visit.step.recording) {
+            return Err(Stop::Unjudged(reason));
+        }
         let is_unchanged = |index: usize| self.recorded.steps[index].has_input_of(&visit.step);
         if result.headers.contains_key(MEMBERS_UNREAD_HEADER) && !visit.counterpart.is_some_and(is_unchanged) {
             return Err(Stop::Unjudged(format!(

@@ -12,15 +12,23 @@ use crate::{
 };
 
 impl Client {
+    /// Whether the cluster's format has steps.
+    ///
+    /// # Errors
+    /// The topic cannot be described.
+    pub async fn stores_steps(&self, topic: &str) -> Result<bool, Error> {
+        Ok(self.router().describe_with_retries(topic).await?.format >= Feature::RecordedSteps.format())
+    }
+
     /// Checks that the cluster can store steps, so that a worker need not find out with its first job.
     ///
     /// # Errors
     /// [`Error::Invalid`] if its upgrade is not finished, or it is unreachable.
     pub async fn require_steps(&self, topic: &str) -> Result<(), Error> {
-        let format = Feature::RecordedSteps.format();
-        if self.router().describe_with_retries(topic).await?.format >= format {
+        if self.stores_steps(topic).await? {
             return Ok(());
         }
+        let format = Feature::RecordedSteps.format();
         Err(Error::invalid("step", format!("needs format {format}; run `arqon cluster finish-upgrade` first")))
     }
 

@@ -104,6 +104,7 @@ impl ReleaseArgs {
             sample: Some(file.sample()),
             baseline: file.baseline,
             recorded: file.recorded_queues(),
+            steps: file.steps.clone(),
             allow_unevaluated: file.allow_unevaluated,
             retry: self.retry,
             canary_timeout: file.canary_timeout()?,
@@ -201,6 +202,7 @@ fn report(args: &ReleaseArgs, release: &Release<'_>, document: &mut Value) -> Re
     document["findings"] = json!(judgement.findings);
     document["coverage"] = json!(judgement.coverage);
     document["reports"] = json!(reports);
+    document["recorded_steps"] = json!(report::step_uses(diffs).summaries());
     document["unevaluated_side_calls"] = json!(report::unlisted_count(diffs));
     args.reports.write(&reports)?;
     let is_used = |name: &&String| judgement.findings.iter().any(|finding| finding.name.as_ref() == Some(*name));

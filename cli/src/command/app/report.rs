@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_admin::counted;
 use arqon_compare::{Class, Decision, RuleProblem, RuleWarning};
-use arqon_replay::{Diff, FindingState, Judgement, task_of};
+use arqon_replay::{Diff, FindingState, Judgement, StepUses, task_of};
 
 use crate::command::reports::{REASON_COUNT_MAX, Report, described};
 
@@ -23,6 +23,10 @@ pub(super) fn lines(
     let mut lines = Vec::from_iter(totals(diffs));
     lines.extend(coverage(&judgement.coverage, not_run));
     lines.extend(scores(diffs));
+    // A single comparison has these in what it could have missed.
+    if diffs.len() > 1 {
+        lines.extend(step_uses(diffs).sentences());
+    }
     for (state, title) in [(FindingState::Accepted, "accepted"), (FindingState::Waived, "within the limits of `if`")] {
         let found = judgement.findings.iter().filter(|finding| finding.state == state);
         let mut names = Vec::from_iter(found.map(|it| it.name.clone().unwrap_or_else(|| it.message.clone())));
@@ -72,6 +76,12 @@ pub(super) fn warnings(own: impl Iterator<Item = String>, diffs: &[Diff]) -> Vec
 /// The jobs that may make side calls which a replay does not show.
 pub(super) fn unlisted_count(diffs: &[Diff]) -> u64 {
     diffs.iter().map(|diff| diff.summary.counts.unlisted_calls).sum()
+}
+
+pub(super) fn step_uses(diffs: &[Diff]) -> StepUses {
+    let mut uses = StepUses::default();
+    diffs.iter().for_each(|diff| uses.add(&diff.found.step_uses));
+    uses
 }
 
 fn totals(diffs: &[Diff]) -> Option<String> {

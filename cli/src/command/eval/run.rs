@@ -1,5 +1,6 @@
 //! `arqon eval run`.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use arqon_admin::{Connector, Progress, format_duration};
 use arqon_compare::ReasonKind;
 use arqon_proto::wire::OperatorRegistration;
 use arqon_replay::eval::Set;
-use arqon_replay::pipeline::{Action, MissingWorker, NotRun, Plan, PlanOptions};
+use arqon_replay::pipeline::{Action, MissingWorker, NotRun, Plan, PlanOptions, StepOptions};
 use arqon_replay::{Check, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter};
 use tokio::time::{Instant, sleep};
 
@@ -71,6 +72,8 @@ pub struct RunArgs {
     /// The set need not have these queues.
     #[arg(skip)]
     recorded_by_file: Vec<String>,
+    #[arg(skip)]
+    step_options: BTreeMap<String, StepOptions>,
     #[command(flatten)]
     reports: ReportArgs,
     #[command(flatten)]
@@ -88,6 +91,10 @@ pub(super) async fn run(mut args: RunArgs) -> Result<(), Failure> {
     }
     let options = DiffOptions { score, ..rules };
     args.recorded_by_file = file.recorded_queues();
+    args.step_options.clone_from(&file.steps);
+    if args.allow_effects && file.steps.values().any(|step| step.max_calls.is_some()) {
+        return Err(Failure::usage(format!("--allow-effects runs every step, but {} sets max_calls", file.name())));
+    }
     if args.baseline && set.is_imported() {
         return Err(Failure::usage("--baseline needs recorded results; judge an imported set with --score"));
     }
@@ -211,6 +218,7 @@ async fn ready_plan(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, Failur
         operators: args.operators.clone(),
         recorded: args.recorded.clone(),
         baseline: args.baseline,
+        step_options: args.step_options.clone(),
     };
     let mut shape = set.shape().clone();
     for topic in &args.recorded_by_file {

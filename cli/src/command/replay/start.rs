@@ -148,7 +148,8 @@ async fn start_pipeline(args: StartArgs) -> Result<(), Failure> {
     let source = args.source.unwrap_or_default();
     let seed = args.seed.unwrap_or(0);
     let selection = Selection { source, filter, sample, seed, limit_jobs, group, ..Default::default() };
-    let steps = PlanOptions { app: None, operators: args.operator, recorded, baseline: args.baseline.is_some() };
+    let steps =
+        PlanOptions { operators: args.operator, recorded, baseline: args.baseline.is_some(), ..Default::default() };
     let plan = PipelineOptions { selection, circuit, from, to, steps }.plan(&connect).await?;
     if args.dry_run {
         pipeline::check_declarations(&connect, &plan).await?;

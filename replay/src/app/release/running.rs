@@ -11,8 +11,8 @@ use tokio::time::sleep;
 
 use super::{NOTICE_INTERVAL, POLL_INTERVAL, Release};
 use crate::app::status::{has_workers, record};
-use crate::pipeline::{Plan, submit, unplanned_queues};
-use crate::{Replay, until_done};
+use crate::pipeline::{Plan, StepOptions, StepRule, step_uses, submit, unplanned_queues};
+use crate::{Replay, StepUses, until_done};
 
 const CONCURRENT_COUNT: usize = 12;
 /// If more replays share a step: each may run two versions of it, and a queue has at most `RUNNING_REPLAY_COUNT_MAX`.
@@ -35,18 +35,27 @@ impl Release<'_> {
         }
         let known = Mutex::new(known);
         let is_shared = |topic: &String| plans.iter().filter_map(|it| it.runs_on(topic)).count() > SHARING_COUNT_MAX;
-        let count = if plans.iter().flat_map(|it| it.steps.keys()).any(is_shared) {
+        let count = if self.has_caps() {
+            // Each replay gets the calls that the earlier ones have left.
+            1
+        } else if plans.iter().flat_map(|it| it.steps.keys()).any(is_shared) {
             SHARING_COUNT_MAX
         } else {
             CONCURRENT_COUNT
         };
-        let runs = Vec::from_iter(plans.iter().map(|it| Box::pin(self.run_plan(control.clone(), it.clone(), &known))));
+        let uses = Mutex::default();
+        let runs =
+            Vec::from_iter(plans.iter().map(|it| Box::pin(self.run_plan(control.clone(), it.clone(), &known, &uses))));
         let mut done: Vec<Replay> = tokio::select! {
             done = stream::iter(runs).buffer_unordered(count).try_collect() => done?,
             never = self.report_progress(&mut control, &plans) => match never {},
         };
         done.sort_by(|one, other| one.spec.source.cmp(&other.spec.source));
         Ok(done)
+    }
+
+    fn has_caps(&self) -> bool {
+        self.settings.steps.values().any(|step| step.max_calls.is_some())
     }
 
     pub(super) async fn list(&self, control: &mut Control) -> Result<Known, Error> {
@@ -84,18 +93,30 @@ impl Release<'_> {
         (&known.app, &known.shape.source, known.has_baseline)
             == (&wanted.app, &wanted.shape.source, wanted.has_baseline)
             && size(known) == size(wanted)
+            && known.step_rules.iter().map(options_of).eq(wanted.step_rules.iter().map(options_of))
             && known.shape.job_count >= self.settings.promotion.check.min_jobs.unwrap_or(1).min(wanted.shape.job_count)
             && wanted.steps.iter().all(|(topic, action)| known.steps.get(topic) == Some(action))
             && wanted.removed.iter().all(|topic| known.removed.contains(topic))
             && wanted.shape.queues.iter().all(|(topic, queue)| !queue.can_rerun || can_rerun(topic))
     }
 
-    async fn run_plan(&self, mut control: Control, mut plan: Plan, known: &Mutex<Known>) -> Result<Replay, Error> {
+    async fn run_plan(
+        &self,
+        mut control: Control,
+        mut plan: Plan,
+        known: &Mutex<Known>,
+        uses: &Mutex<StepUses>,
+    ) -> Result<Replay, Error> {
         loop {
+            plan.earlier_calls =
+                uses.lock().await.call_counts().map(|(name, count)| (name.to_owned(), count)).collect();
             let replay;
             // The lock keeps two starts from getting the same name.
             (replay, plan) = self.find_or_start(&mut control, plan, &mut *known.lock().await).await?;
             let replay = until_done(self.connect, &[replay], self.progress).await?.remove(0);
+            if self.has_caps() {
+                uses.lock().await.add(&step_uses(&self.candidate.client, &replay).await?);
+            }
             let unplanned = unplanned_queues(&self.candidate.client, &replay).await?;
             if unplanned.is_empty() {
                 return Ok(replay);
@@ -146,6 +167,11 @@ impl Release<'_> {
     fn notify(&self, text: String) {
         (self.progress)(Progress::Notice(text));
     }
+}
+
+/// Without the old version's code, which is unknown once its workers have stopped.
+fn options_of<'a>((name, rule): (&'a String, &StepRule)) -> (&'a str, StepOptions) {
+    (name, rule.options)
 }
 
 /// Also if it is still running, or another release has just deleted it.

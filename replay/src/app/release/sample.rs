@@ -156,6 +156,7 @@ impl Release<'_> {
             for topic in picked.queues.iter().chain(added.iter().copied()) {
                 self.add_step(&mut plan, topic).await?;
             }
+            plan.set_step_rules(&self.settings.steps, &self.candidate.operators)?;
             plans.push(plan);
         }
         Ok(plans)

@@ -183,7 +183,7 @@ impl Steps {
             }
         };
         let selection = Selection { source, filter, sample, seed, limit_jobs, group, ..Default::default() };
-        let steps = PlanOptions { app, operators, recorded, baseline: baseline.is_some() };
+        let steps = PlanOptions { app, operators, recorded, baseline: baseline.is_some(), ..Default::default() };
         let plan = PipelineOptions { selection, circuit, from, to, steps }.plan(cluster).await?;
         pipeline::start(cluster, &plan, wire::ReplaySpec { name, rate, ..Default::default() }, progress).await
     }

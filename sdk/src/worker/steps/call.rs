@@ -8,6 +8,7 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use arqon_proto::{
+    ArtifactName,
     limits::STEP_NAME_SIZE_MAX,
     wire::{CallSite, StepRecord, StepSource, StepState},
 };
@@ -85,9 +86,12 @@ impl Steps {
         self.0.has_calls.store(true, Relaxed);
         let lease = &self.0.lease;
         let loaded = self.loaded().await?;
+        // An artifact that is uploaded again, or to another bus, is the same argument.
+        let text = String::from_utf8_lossy(&arguments);
+        let id = digest(&[&parent, name.as_bytes(), ArtifactName::without_positions(&text).as_bytes()]);
         let mut record = StepRecord {
             attempt_id: self.0.id,
-            id: Bytes::copy_from_slice(&digest(&[&parent, name.as_bytes(), &arguments])),
+            id: Bytes::copy_from_slice(&id),
             called_us: self.0.started.elapsed().as_micros() as u64,
             name,
             parent,
