@@ -1,8 +1,8 @@
 //! Derives the restored state of the partitions from their checkpoints and the entries after them.
 //!
-//! Of those entries, all events count but no record of progress: an acknowledgement, a circuit's cursor or a group's
-//! offset may be ahead of the output that another log has kept. Work is therefore repeated from the checkpoint on, and
-//! its outputs are deduplicated as after a change of leader.
+//! Of those entries, all events and recorded steps count, but no record of progress: an acknowledgement, a circuit's
+//! cursor or a group's offset may be ahead of the output that another log has kept. Work is therefore repeated from the
+//! checkpoint on, and its outputs are deduplicated as after a change of leader.
 //!
 //! Offsets beyond the end are used again, so every partition's count of recoveries rises, which clients check. The state
 //! that refers to partitions by that count is carried over to the new one.
@@ -248,7 +248,7 @@ fn apply_events(tail: &Tail, revisions: &BTreeMap<u64, u64>) -> Result<Partition
                 state.apply(&events).map_err(failed)?;
             }
             BatchKind::Control => {
-                let wire::ControlRecord { mut edges, partition_count, .. } =
+                let wire::ControlRecord { mut edges, partition_count, jobs, .. } =
                     wire::ControlRecord::decode(entry.records.clone()).map_err(failed)?;
                 edges.retain(|edge| match (&edge.command, revisions.get(&edge.edge_id)) {
                     (Some(edge_command::Command::Apply(apply)), Some(revision)) => {
@@ -256,8 +256,16 @@ fn apply_events(tail: &Tail, revisions: &BTreeMap<u64, u64>) -> Result<Partition
                     }
                     _ => false,
                 });
-                state
-                    .apply_control(wire::ControlRecord { edges, partition_count, ..Default::default() }, &entry.header);
+                let jobs = jobs.filter(|jobs| !jobs.steps.is_empty()).map(|jobs| wire::JobsCommand {
+                    step_index: jobs.step_index,
+                    steps: jobs.steps,
+                    step_holds: jobs.step_holds,
+                    ..Default::default()
+                });
+                state.apply_control(
+                    wire::ControlRecord { edges, partition_count, jobs, ..Default::default() },
+                    &entry.header,
+                );
             }
             BatchKind::Raft => {}
         }
