@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from functools import partial
 from typing import Any
 
+from .._core import NewEvent
 from ..errors import Invalid
 from ..runtime.context import current
 from ..worker.current_job import current_job
@@ -22,10 +23,10 @@ Function = Callable[..., Any]
 
 
 class ResultDiscarded(JobOver):
-    """What a hook sees if the task has returned too late, so that it commits nothing."""
+    """What a hook sees if the task has returned too late or an invalid result, so that it commits nothing."""
 
-    def __init__(self, end: Retry) -> None:
-        super().__init__(f"the task's result is discarded: {end}", "JOB_OVER")
+    def __init__(self, end: Retry | NewEvent, reason: object) -> None:
+        super().__init__(f"the task's result is discarded: {reason}", "JOB_OVER")
         self.end = end
 
 
@@ -56,14 +57,16 @@ def check_around(hook: Around) -> None:
         raise Invalid(f"around: {hook!r} must take one argument, the job", "INVALID", field="around") from None
 
 
-def wrapped(function: Function, hooks: Iterable[Around]) -> Function:
-    """Returns the function itself if there is no hook. The first hook is the outermost."""
+def wrapped(function: Function, hooks: Iterable[Around], encode: Function | None = None) -> Function:
+    """Returns the function itself if there is no hook. The first hook is the outermost, and `encode` runs inside all."""
     is_async = inspect.iscoroutinefunction(function)
     hooks = list(hooks)
     if django_connections.is_set_up():
         hooks.insert(0, django_connections.around_async_call if is_async else django_connections.around_call)
     if hooks and not is_async:
         function = partial(_call_to_its_end, function)
+    if hooks and encode:
+        function = partial(_encoded_async if is_async else _encoded, function, encode)
     for hook in reversed(hooks):
         decorate: Any = asynccontextmanager if inspect.isasyncgenfunction(hook) else contextmanager
         function = (_async_within if is_async else _within)(decorate(hook), function)
@@ -83,6 +86,14 @@ def _call_to_its_end(function: Function, /, *args: Any, **kwargs: Any) -> Any:
     """A returned coroutine must run inside the hooks."""
     value = function(*args, **kwargs)
     return run_returned(value) if inspect.iscoroutine(value) else value
+
+
+def _encoded(function: Function, encode: Function, /, *args: Any, **kwargs: Any) -> Any:
+    return encode(function(*args, **kwargs))
+
+
+async def _encoded_async(function: Function, encode: Function, /, *args: Any, **kwargs: Any) -> Any:
+    return encode(await function(*args, **kwargs))
 
 
 def _within(hook: Function, function: Function) -> Function:
@@ -129,5 +140,5 @@ class _Failure:
         if problem is not None:
             self.problem = problem
         elif (end := _discarded_end()) is not None:
-            self.problem = ResultDiscarded(end)
+            self.problem = ResultDiscarded(end, end)
             raise self.problem

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
 from types import CoroutineType
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from .. import _core
 from .._core import Event
@@ -29,6 +29,7 @@ from ..errors import (
     UnknownOutcome,
 )
 from ..runtime.connection import logger
+from ..runtime.context import current
 from ..runtime.dispatcher import outcome
 from ..runtime.waiting import blocking, run_blocking
 from ..values import arrays, codec
@@ -55,12 +56,16 @@ Inputs = Input | list[Input]
 """A list for a batch."""
 
 
+class _Encoded(NamedTuple):
+    result: _core.NewEvent
+
+
 class Handler:
     def __init__(self, task: Task[..., Any, Any]) -> None:
         self._task, self._signature = task, task._signature
-        self._function = wrapped(task.function, task.app._around.values())
         self._first = next(iter(self._signature.names), None)
         self._is_batched = "batch_size" in task._options
+        self._function = wrapped(task.function, task.app._around.values(), None if self._is_batched else self._encode)
         self.is_async = inspect.iscoroutinefunction(task.function)
 
     def callee(self, *, is_async: bool) -> Callee:
@@ -139,19 +144,30 @@ class Handler:
             ends[index] = own if isinstance(own, BaseException) else self._result(executions[index], own)
         return ends
 
+    def _encode(self, value: Any) -> _Encoded | Call[Any]:
+        """Fails inside the hooks. Otherwise they would commit the work of a job that is then retried."""
+        execution = current.get()[0]
+        try:
+            execution.check_steps()
+            return value if isinstance(value, Call) else _Encoded(self._encode_value(value))
+        except BusError as problem:
+            raise ResultDiscarded(_end(execution, problem), problem) from problem
+
+    def _encode_value(self, value: Any) -> _core.NewEvent:
+        if type(value) not in codec.JSON_TYPES and isinstance(value, (TaskHandle, TaskMap)):
+            message = "result: to hand over, return `task.call(...)` or `task.join(...)`"
+            raise Invalid(message, "INVALID", field="result")
+        return self._signature.encode_result(value)
+
     def _result(self, execution: Execution, value: Any) -> object:
         if (end := late_end(execution)) is not None:
             # The job must start no further step.
             return end
         try:
-            if type(value) not in codec.JSON_TYPES:
-                if isinstance(value, Call):
-                    execution.check_steps()
-                    return value._hand_over(JobMessage._of(execution))
-                if isinstance(value, (TaskHandle, TaskMap)):
-                    message = "result: to hand over, return `task.call(...)` or `task.join(...)`"
-                    raise Invalid(message, "INVALID", field="result")
-            return self._signature.encode_result(value)
+            if type(value) not in codec.JSON_TYPES and isinstance(value, Call):
+                execution.check_steps()
+                return value._hand_over(JobMessage._of(execution))
+            return value.result if type(value) is _Encoded else self._encode_value(value)
         except (AccessDenied, NotFound) as problem:
             # Every job of the backlog would run and then fail in the same way.
             execution.run.fail(problem)
@@ -160,7 +176,7 @@ class Handler:
             return _end(execution, problem)
 
 
-def _discard(inputs: Inputs, end: Retry) -> object:
+def _discard(inputs: Inputs, end: Retry | _core.NewEvent) -> object:
     return [end if isinstance(own, dict) else own for own in inputs] if isinstance(inputs, list) else end
 
 

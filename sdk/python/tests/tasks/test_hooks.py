@@ -14,7 +14,7 @@ from contextvars import ContextVar
 import pytest
 
 from arqonbus import Invalid, JobFailed, JobOver, Retry, current_job
-from arqonbus.tasks.around import wrapped
+from arqonbus.tasks.around import ResultDiscarded, wrapped
 
 TIMEOUT = 60
 variable = ContextVar("variable", default="unset")
@@ -291,3 +291,24 @@ def test_a_hook_sees_an_exception_if_the_task_returns_too_late(app, cause):
         job.result(TIMEOUT)
     release.set()
     assert isinstance(seen.get(timeout=TIMEOUT), JobOver)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_hook_sees_an_exception_if_the_result_cannot_be_stored(app, is_async):
+    seen = []
+
+    @app.around
+    def transaction(job):
+        try:
+            seen.append((yield))
+        except JobOver as problem:
+            seen.append(problem)
+
+    async def insert_async():
+        return object()
+
+    task = app.task(insert_async if is_async else lambda: object(), name=f"insert-{is_async}", retries=1)
+    app.start()
+    with pytest.raises(JobFailed, match="result"):
+        task.submit().result(TIMEOUT)
+    assert list(map(type, seen)) == [ResultDiscarded]
