@@ -208,8 +208,8 @@ pub async fn undo(control: &mut Control, app: &str, version: Option<&str>) -> Re
         }
         Some(live) => format!("{app}@{version} is undone; {app}@{} is live", live.version),
         None => format!(
-            "{app}@{version} is undone; no version of {app} is live, so its queues need the workers that served them before, \
-             or another release"
+            "{app}@{version} is undone; no version of {app} is live, so its jobs wait for another release, or for \
+             workers without an app"
         ),
     }))
 }

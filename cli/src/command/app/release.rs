@@ -31,7 +31,7 @@ pub struct ReleaseArgs {
     #[command(flatten)]
     verdict: VerdictArgs,
     /// Skip the replay and the canary, and move open pipelines to the version. The audit log records the reason
-    #[arg(long, value_name = "REASON", conflicts_with = "accept")]
+    #[arg(long, value_name = "REASON", conflicts_with = "accept", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     hotfix: Option<String>,
     /// Replay again, and release the version even if it was rolled back or replaced
     #[arg(long)]

@@ -34,6 +34,7 @@ const TESTED_ELSEWHERE: &[(&str, &[&str])] = &[
             "python-hardware",
             "python-history",
             "python-jobs",
+            "python-steps",
             "python-values",
             "python-workflows",
             "streams",

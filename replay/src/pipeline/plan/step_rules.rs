@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use arqon_admin::Error;
-use arqon_proto::wire::{OperatorStatus, StepDeclaration};
+use arqon_proto::wire::{OperatorRegistration, OperatorStatus, StepDeclaration};
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, Side};
@@ -94,10 +94,16 @@ impl Plan {
     /// `None` if no worker of this side is running.
     fn declared<'a>(&self, side: Side, operators: &'a [OperatorStatus]) -> Option<Declared<'a>> {
         let versions = Vec::from_iter(self.steps.keys().filter_map(|topic| self.operator_at(topic, side)));
-        let mut workers = running(operators)
-            .filter(|worker| versions.iter().any(|it| worker.version == it.version && worker.is_named(&it.name)))
-            .peekable();
-        workers.peek()?;
+        let is_planned = |worker: &&OperatorRegistration| {
+            versions.iter().any(|it| worker.version == it.version && worker.is_named(&it.name))
+        };
+        let planned = Vec::from_iter(running(operators).filter(is_planned));
+        planned.first()?;
+        // Any task of a process may carry its declarations.
+        let is_with = |one: &OperatorRegistration, other: &OperatorRegistration| {
+            (&one.host, one.pid, &one.app, &one.version) == (&other.host, other.pid, &other.app, &other.version)
+        };
+        let workers = running(operators).filter(|worker| planned.iter().any(|it| is_with(it, worker)));
         let mut declared = Declared::new();
         for step in workers.flat_map(|worker| &worker.steps) {
             let known = declared.entry(&step.name).or_insert(Some(step));

@@ -142,7 +142,8 @@ class Reach:
                 # Two instructions earlier, the level of a relative import is loaded.
                 parts += self._imported("." * instructions[index - 2].argval + operand, function, attributes)
             elif scope and operand in scope:
-                parts += [scope[operand], *self._attributes(scope[operand], attributes), *_setting(scope[operand], after)]
+                value = scope[operand]
+                parts += [value, *self._attributes(value, attributes), *_setting(value, after)]
         return ";".join(lines), parts
 
     def _attributes(self, module: object, names: list[str]) -> list[Any]:
@@ -181,9 +182,10 @@ def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
 
 def _setting(owner: object, instruction: dis.Instruction | None) -> list[Any]:
     """The constant that an instruction reads of a lazy object, such as Django's `settings.MODEL`."""
-    if instruction and instruction.opname == "LOAD_ATTR" and instruction.argval.isupper() and type(owner) is not ModuleType:
+    name = instruction.argval if instruction and instruction.opname == "LOAD_ATTR" else ""
+    if name.isupper() and type(owner) is not ModuleType:
         with suppress(Exception):
-            return [getattr(owner, instruction.argval)]
+            return [getattr(owner, name)]
     return []
 
 

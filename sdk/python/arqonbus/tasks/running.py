@@ -150,7 +150,7 @@ def open_run(app: App, queues: Queues, drain: Callable[[ServedQueue], float], *,
     app_topics = ",".join(task.topic for task in app.tasks.values()) if app.name else ""
     try:
         for queue in queues.values():
-            fields = queue.default.registration.fields | {"steps": _take_steps(steps)}
+            fields = {**queue.default.registration.fields, "steps": _take_steps(steps)}
             presence = run.client.register_operator(host=socket.gethostname(), app_topics=app_topics, **fields).wait()
             app_topics = ""
             run_blocking(run.serve(blocking, queue, presence, drain(queue)))

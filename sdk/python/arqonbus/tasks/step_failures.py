@@ -22,7 +22,8 @@ def encode(problem: Exception) -> NewEvent:
         message = str(problem)[:TEXT_SIZE_MAX].encode(errors="backslashreplace").decode()
     except Exception:  # noqa: BLE001 - `__str__` is user code
         message = ""
-    attributes = vars(problem) | ({"filename": problem.filename} if getattr(problem, "filename", None) else {})
+    filename = getattr(problem, "filename", None)
+    attributes = vars(problem) | ({"filename": filename} if filename else {})
     failure = {
         "error": f"{kind.__name__}: {message}",
         "class": [kind.__module__, kind.__qualname__],

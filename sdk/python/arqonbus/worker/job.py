@@ -195,7 +195,8 @@ class Execution:
     def steps(self) -> _core.Steps:
         """Created on first use, too."""
         if self.subscription.batch_size:
-            raise Invalid("a batch cannot record steps or checkpoints, which belong to one job", "INVALID", field="step")
+            message = "a batch cannot record steps or checkpoints, which belong to one job"
+            raise Invalid(message, "INVALID", field="step")
         self._steps = self._steps or self.job.steps()
         return self._steps
 
