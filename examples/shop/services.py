@@ -1,0 +1,59 @@
+"""A model service and a mail server, on free loopback ports.
+
+It writes their addresses to `services.env`, and a line for each call to `calls.log`.
+"""
+
+import sys
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from socketserver import StreamRequestHandler, ThreadingTCPServer
+from threading import Thread
+
+CALLS = Path("calls.log")
+
+
+def log_call(line: str) -> None:
+    with CALLS.open("a") as log:
+        log.write(f"{line}\n")
+
+
+class Model(BaseHTTPRequestHandler):
+    """Stands in for a paid language model. It has no weights, and its reply quotes the prompt."""
+
+    def do_POST(self) -> None:
+        prompt = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        log_call(f"model {prompt}")
+        self.send_response_only(200)
+        self.end_headers()
+        self.wfile.write(f"A letter for the prompt: {prompt}".encode())
+
+
+class Mail(StreamRequestHandler):
+    """Accepts mail over SMTP (RFC 5321), and delivers none."""
+
+    def handle(self) -> None:
+        self.wfile.write(b"220 localhost\r\n")
+        recipient = ""
+        for line in self.rfile:
+            match line[:4].upper():
+                case b"RCPT":
+                    recipient = line.decode().partition(":")[2].strip()
+                case b"DATA":
+                    self.wfile.write(b"354 go on\r\n")
+                    if b".\r\n" in self.rfile:
+                        log_call(f"mail {recipient}")
+                case b"QUIT":
+                    self.wfile.write(b"221 bye\r\n")
+                    return
+            self.wfile.write(b"250 ok\r\n")
+
+
+if __name__ == "__main__":
+    with ThreadingHTTPServer(("127.0.0.1", 0), Model) as model, ThreadingTCPServer(("127.0.0.1", 0), Mail) as mail:
+        CALLS.write_text("")
+        Path("services.env").write_text(
+            f"export MODEL_URL=http://127.0.0.1:{model.server_port} MAIL_SERVER=127.0.0.1:{mail.server_address[1]}\n"
+        )
+        Thread(target=mail.serve_forever, daemon=True).start()
+        print("running", file=sys.stderr)
+        model.serve_forever()
