@@ -121,6 +121,8 @@ pub struct Event {
     pub outcome: Option<Outcome>,
     /// Whether it is a scheduled job. Groups skip such a job at first, and receive it when it is due.
     pub is_scheduled: bool,
+    /// For the copy of a job, such as a scheduled one that became due: the offset at which it was submitted.
+    pub original_offset: Option<u64>,
     /// See [`is_effect_unknown`].
     pub is_effect_unknown: bool,
     pub provenance: Provenance,
@@ -149,6 +151,7 @@ impl Event {
             parent: Parent::of(record, stamp),
             outcome,
             is_scheduled: stamp.and_then(|stamp| stamp.job).is_some_and(|job| job.due_ms > 0),
+            original_offset: original_offset(stamp),
             is_effect_unknown: outcome.is_some_and(|outcome| is_effect_unknown(outcome, record.payload)),
             provenance: Provenance::of(record),
         }

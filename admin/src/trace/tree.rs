@@ -137,7 +137,8 @@ impl Tree {
         while let Some(Self { event, effects, steps, .. }) = unvisited.pop() {
             let EventPosition { topic, partition, offset } = &event.position;
             if TopicClass::of(topic) == TopicClass::Jobs {
-                queues.entry((topic.clone(), *partition)).or_default().insert(*offset, steps);
+                let job = event.original_offset.unwrap_or(*offset);
+                queues.entry((topic.clone(), *partition)).or_default().insert(job, steps);
             }
             unvisited.extend(effects);
         }

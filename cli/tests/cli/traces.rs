@@ -8,8 +8,9 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use arqon_sdk::{Client, NewEvent, Options, Step, WorkerOptions};
 use prost::Message;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::running::{Role, arqon, eventually, fail, succeed};
 
@@ -37,6 +38,12 @@ struct Span {
     name: String,
     #[prost(bytes = "vec", optional, tag = "15")]
     error: Option<Vec<u8>>,
+}
+
+fn spans_in(body: &[u8]) -> Vec<Span> {
+    let parent = |bytes: &[u8]| Parent::decode(bytes).unwrap();
+    let encoded = parent(&parent(&parent(body).first[0]).second[0]).second;
+    encoded.iter().map(|span| Span::decode(&span[..]).unwrap()).collect()
 }
 
 /// Answers each request with `status`, and passes on its head and body.
@@ -99,9 +106,7 @@ fn a_job_with_a_retry_continues_the_trace_of_its_publisher() {
         let (head, body) = requests.recv_timeout(TIMEOUT).unwrap();
         assert!(head.starts_with("POST /v1/traces ") && head.contains("x-api-key: hunter2"), "{head}");
         assert!(!String::from_utf8_lossy(&body).contains("confidential"));
-        let parent = |bytes: &[u8]| Parent::decode(bytes).unwrap();
-        let encoded = parent(&parent(&parent(&body).first[0]).second[0]).second;
-        spans.extend(encoded.iter().map(|span| Span::decode(&span[..]).unwrap()));
+        spans.extend(spans_in(&body));
     }
     assert!(spans.iter().all(|span| hex::encode(&span.trace) == TRACEPARENT[3..35]), "{spans:?}");
     let line = |span: &Span| {
@@ -124,6 +129,42 @@ fn a_job_with_a_retry_continues_the_trace_of_its_publisher() {
         results.contains(&format!("context 00-{}-{}-01", &TRACEPARENT[3..35], hex::encode(&spans[4].id))),
         "{results}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn steps_have_spans_below_their_attempt_without_their_values() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("bus");
+    let (endpoint, requests) = collector("200 OK");
+    let file = configure(&data, &format!("endpoint = \"{endpoint}\""));
+    let (_node, node) = Role::start(arqon(&["node", "--config"]).arg(&file));
+    let run = |args: &str| succeed(&mut client(&node, &data, args), b"job\n");
+    run("topic create a.jobs --partitions 1");
+    // A delayed job runs at another offset than the one that its steps name.
+    run("publish a.jobs --delay 100ms");
+
+    let token = fs::read_to_string(data.join("token")).unwrap();
+    let bus = Client::connect(Options::new([node["client"].as_str().unwrap()], token.trim())).await.unwrap();
+    let mut worker = bus.worker("a.jobs", WorkerOptions::default()).await.unwrap();
+    let job = worker.next().await.unwrap().unwrap();
+    let secret = json!({ "secret": "confidential" });
+    for (name, outcome) in [("read", Ok(secret.clone())), ("send", Err(secret.clone()))] {
+        job.steps().run(Step::new(name), &secret, |_| async { outcome }).await.unwrap().ok();
+    }
+    job.complete("a.results", NewEvent::new("done")).await.unwrap();
+
+    let mut spans = Vec::<Span>::new();
+    while !spans.iter().any(|span| span.name == "process a.jobs") {
+        let (_, body) = requests.recv_timeout(TIMEOUT).unwrap();
+        assert!(!String::from_utf8_lossy(&body).contains("confidential"));
+        spans.extend(spans_in(&body));
+    }
+    let attempt = spans.iter().find(|span| span.name == "process a.jobs").unwrap();
+    let steps = spans.iter().filter(|span| span.parent == attempt.id && span.name.starts_with("step"));
+    let steps = Vec::from_iter(steps.map(|span| (span.name.as_str(), span.error.is_some())));
+    assert_eq!(steps, [("step read", false), ("step send", true)]);
+    let trace = run("trace a.results/0/0");
+    assert!(trace.contains("step read  +") && trace.contains("raised in"), "{trace}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ type Step = Schemas["RecordedStep"];
 
 function textOf(value: Step["value"]): string {
   if (!value) return "";
-  if (value.payload_artifact) return `artifact ${value.payload_artifact}`;
+  if (value.payload_artifact) return value.payload_artifact;
   const isWhole = new TextEncoder().encode(value.payload).length === value.payload_size;
   return isWhole ? (value.payload ?? "") : `${value.payload?.concat("… ") ?? ""}(${size(value.payload_size ?? 0)})`;
 }

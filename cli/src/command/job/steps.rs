@@ -45,7 +45,7 @@ pub(in crate::command) fn state_text(step: &ListedStep) -> String {
 fn value_text(value: &Event) -> String {
     match printable_payload(value) {
         ("payload", text) => short(&text),
-        ("payload_artifact", name) => format!("artifact {}", escaped(&name)),
+        ("payload_artifact", name) => escaped(&name),
         _ => output::counted(value.payload.len(), "byte"),
     }
 }

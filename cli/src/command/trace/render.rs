@@ -172,6 +172,7 @@ mod tests {
             parent: None,
             outcome: None,
             is_scheduled: false,
+            original_offset: None,
             is_effect_unknown: false,
             provenance: Provenance::default(),
         }
