@@ -175,6 +175,11 @@ const CONTROLS: &[Control] = &[
         "a node that starts with a wrong clock deletes by it at once",
         &[runs("clock-boot", &["expiry"]), Attempt::Simulation(&["--faults", "BootClock", "--basic"])],
     ),
+    bug(
+        "unfenced-step",
+        "a former lease owner can still store steps",
+        &[runs("kill,pause", &["jobs"]), Attempt::Simulation(&[])],
+    ),
 ];
 
 /// Renders the planted bugs, their tests and their last results in `entries` for the results page.

@@ -1,7 +1,7 @@
 //! The name and meaning of every anomaly.
 
 /// Names and meanings, as shown by `list` and on the results page.
-pub const ANOMALIES: [(&str, &str); 87] = [
+pub const ANOMALIES: [(&str, &str); 90] = [
     ("lost-write", "an acknowledged or previously read value, at or below the highest offset read, is missing"),
     ("unseen", "an acknowledged value lies past the end of the final read"),
     ("lost-on-node-prefix", "one replica is missing a value at the start of its log"),
@@ -56,6 +56,9 @@ pub const ANOMALIES: [(&str, &str); 87] = [
     ("pipeline-outcome", "the broker reported a final outcome other than that of a pipeline's last step"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
+    ("step-repeated", "a step ran again after its result had been stored"),
+    ("step-lost", "the acknowledged result of a step is missing"),
+    ("step-after-lease", "a step was accepted from a lease that had ended"),
     ("job-starved", "a ready job kept waiting while newer jobs were leased"),
     ("pulses-overlap", "two pulses used the hardware of an exclusive queue at the same time"),
     ("fired-twice", "a job that is not repeatable fired under two leases"),

@@ -15,6 +15,7 @@ mod restored;
 mod rig;
 mod settings;
 mod starvation;
+mod steps;
 mod times;
 
 use crate::{
@@ -50,7 +51,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 46] = [
+pub const RULES: [(&str, &str); 49] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -89,6 +90,9 @@ pub const RULES: [(&str, &str); 46] = [
     ("pipeline-outcome", "the broker reported a final outcome other than that of a pipeline's last step"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
+    ("step-repeated", "a step ran again after its result had been stored"),
+    ("step-lost", "the acknowledged result of a step is missing"),
+    ("step-after-lease", "a step was accepted from a lease that had ended"),
     ("job-starved", "a ready job kept waiting while newer jobs were leased"),
     ("key-lost", "a reader of a compacted topic missed the last value of a key"),
     ("tombstone-lost", "a reader of a compacted topic missed a deletion within the tombstone retention"),
@@ -101,7 +105,7 @@ pub const RULES: [(&str, &str); 46] = [
 
 type Check = fn(&History<'_>) -> Vec<Violation>;
 
-const CHECKS: [Check; 11] = [
+const CHECKS: [Check; 12] = [
     one_result::check,
     times::check,
     cancelled::check,
@@ -113,6 +117,7 @@ const CHECKS: [Check; 11] = [
     rig::check,
     composed::check,
     starvation::check,
+    steps::check,
 ];
 
 /// Returns the violations in one queue's history. `events` must be in time order.

@@ -5,6 +5,7 @@
 //! | `submit` | submit jobs with delays, TTLs, priorities, keys and ids, and cancel some |
 //! | `backlog` | submit a backlog, and then jobs with ever new fairness keys |
 //! | `work` | workers that sometimes abandon, crash on, overrun or nack a job |
+//! | `steps` | the recorded steps of those workers |
 //! | `admin` | pause the queue and retry dead letters |
 //! | `compose` | set limits and a schedule |
 //! | `replay` | replay old jobs on another version |
@@ -31,6 +32,7 @@ mod reshape;
 mod restore;
 mod rig_admin;
 mod settings;
+mod steps;
 mod submit;
 mod work;
 
@@ -75,7 +77,7 @@ const GROUP: &str = "promises";
 /// The workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Jobs with all options, plus cancellations, pauses and dead letters.
+    /// Jobs with all options, plus recorded steps, cancellations, pauses and dead letters.
     Jobs,
     /// The same with routing, fairness, limits, joins, job logs and a schedule.
     Composed,
@@ -147,6 +149,10 @@ impl Setup {
 
     fn requires_silence(&self) -> bool {
         (self.seed / 4).is_multiple_of(2)
+    }
+
+    fn has_steps(&self) -> bool {
+        matches!(self.kind, Kind::Jobs | Kind::Composed | Kind::Replay)
     }
 
     fn has_cancellations(&self) -> bool {

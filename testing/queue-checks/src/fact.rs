@@ -115,6 +115,14 @@ pub enum Fact {
     LoggedLate { offset: u64, attempt: u32 },
     /// The final read found a part of an attempt's log.
     LogFound { offset: u64, attempt: u32, text: String },
+    /// A worker runs a recorded step, because it has read no result for it.
+    StepRuns { offset: u64, attempt: u32, number: u32 },
+    /// The result of that step was acknowledged.
+    StepStored { offset: u64, attempt: u32, number: u32 },
+    /// A step was acknowledged for a lease that the worker knew to have ended.
+    StepStoredLate { offset: u64, attempt: u32 },
+    /// The final read found the result of a step of the job that was published at `first`.
+    StepFound { first: u64, number: u32 },
     /// The final read found jobs for these firings of a schedule, in log order, and whether they reach the present.
     Firings { times_ms: Vec<u64>, is_current: bool },
     /// A client requests cancellation of the job published at `offset`.

@@ -49,6 +49,7 @@ pub(super) fn surviving(events: &[Event]) -> Cow<'_, [Event]> {
             Fact::Published { .. }
             | Fact::Takes { .. }
             | Fact::Logged { .. }
+            | Fact::StepStored { .. }
             | Fact::Cancelled { .. }
             | Fact::Handled { .. }
             | Fact::Replays { .. }

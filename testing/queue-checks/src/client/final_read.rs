@@ -139,6 +139,10 @@ pub(super) async fn close(shared: &Arc<Shared>) {
     }
     for readers in &all {
         record_all(shared, client, readers);
+        let reading = super::steps::read_all(shared, &connection, client, readers[0].partition);
+        if shared.setup.has_steps() && tokio::time::timeout(shared.setup.timeout, reading).await.is_err() {
+            return;
+        }
         let logged = readers[0].found.iter().filter(|_| shared.setup.kind == super::Kind::Composed);
         for job in logged.filter(|found| found.stamp.origin.is_none()) {
             let reading = super::compose::read_log(shared, &connection, client, (readers[0].partition, job.offset));

@@ -10,7 +10,7 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 use wire::{ErrorCode, WorkReplays};
 
-use super::{GROUP, RETRY_DELAY, Shared};
+use super::{GROUP, RETRY_DELAY, Shared, steps::Steps};
 use crate::{Fact, payload};
 
 const LEASE_MS: u32 = 2_000;
@@ -19,6 +19,8 @@ const WATCH_TIME: Duration = Duration::from_secs(2);
 const TAKE_COUNT_MAX: u32 = 3;
 /// One job in this many is a poison job, which fails until it is retried as a dead letter.
 const POISON_EVERY: u64 = 13;
+/// One job in this many has two recorded steps.
+const STEPS_EVERY: u64 = 3;
 
 /// The labels of the workers of a composed queue, which are also what its jobs need.
 pub(super) const LABELS: [&[&str]; 3] = [&[], &["gpu"], &["gpu", "big"]];
@@ -197,6 +199,16 @@ impl Worker {
         if self.shared.setup.kind == super::Kind::Composed && self.log(taken, job, &text, 0).await {
             self.note(Fact::Logged { offset: job.lease.offset, attempt: job.lease.attempt, text });
         }
+        let has_steps = self.shared.setup.has_steps()
+            && !taken.is_replay
+            && job.value.is_some_and(|value| value % STEPS_EVERY == 0);
+        let finished = if has_steps { self.steps(taken, job).finished().await } else { None };
+        if let Some(finished) = &finished {
+            self.steps(taken, job).run(0, finished).await;
+            if job.lease.attempt > 1 {
+                self.steps(taken, job).store_late(job.lease.attempt - 1).await;
+            }
+        }
         let is_poison = job.value.is_some_and(|value| value % POISON_EVERY == 0) && !job.is_retry;
         let behaviour = if is_poison && !taken.is_replay { Behaviour::Nack } else { Behaviour::draw(&mut self.random) };
         match behaviour {
@@ -205,6 +217,9 @@ impl Worker {
             Behaviour::AckWithoutResult if !taken.is_replay => return self.settle(taken, job, true).await,
             Behaviour::Overrun => sleep(Duration::from_millis(u64::from(LEASE_MS) + 500)).await,
             Behaviour::Complete | Behaviour::CrashAfterResult | Behaviour::AckWithoutResult => {}
+        }
+        if let Some(finished) = &finished {
+            self.steps(taken, job).run(1, finished).await;
         }
         let Some((produce, batch)) = self.result(taken, job) else { return };
         let settles = behaviour != Behaviour::CrashAfterResult;
@@ -215,6 +230,11 @@ impl Worker {
         if settles && matches!(answer, Ok(_) | Err(Error::Server { code: ErrorCode::Duplicate, .. })) {
             self.settle(taken, job, false).await;
         }
+    }
+
+    fn steps(&self, taken: &LeasedJobs, job: &Job) -> Steps<'_> {
+        let Self { shared, connection, client, partition, .. } = self;
+        Steps { shared, connection, client: *client, partition: *partition, queue_id: taken.queue_id, lease: job.lease }
     }
 
     /// Sends the result with its ack, and after the last job asks for more. Returns whether the job is settled.
