@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from .._core import Event, NewEvent
+from .._core import NewEvent
 from ..errors import Invalid
 from ..values import arrays, codec
 from ..values.equality import check_equal
@@ -21,9 +21,3 @@ def encode(value: Any) -> NewEvent:
         change = str(problem).rpartition("; ")[0]
         raise Invalid(f"{change}; use dicts, lists, arrays or bytes", "INVALID", field=problem.field) from None
     return NewEvent(payload)
-
-
-def decode(stored: Event | None) -> Any:
-    if stored is None:
-        return None
-    return stored.payload if stored._header(codec.CONTENT_HEADER) == "bytes" else codec.value_of(stored)

@@ -14,6 +14,7 @@ from .. import _core
 from ..client.call_log import CallLog
 from ..client.reports import JobProgress, Reporting, encodable
 from ..client.sends import Sends
+from ..client.steps import decode as decode_stored
 from ..errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
 from ..hardware.pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
 from ..runtime import threads
@@ -483,7 +484,7 @@ class MessageBase(Reporting):
     def restored(self) -> Any:
         """What an earlier attempt last passed to `checkpoint`, or `None`."""
         own = self._execution
-        return checkpoints.decode(own.steps.restored().wait()) if isinstance(own, Execution) else None
+        return decode_stored(own.steps.restored().wait()) if isinstance(own, Execution) else None
 
     def checkpoint(self, value: object) -> None:
         """Stores the state of a long job for its next attempt, and returns once it is fsynced on a quorum."""
