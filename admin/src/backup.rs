@@ -15,8 +15,10 @@ mod legacy;
 mod manifest;
 mod restore;
 mod segment;
+mod steps;
 mod topic;
 
 pub use create::{BackupOptions, BackupReport, backup};
 pub use manifest::{Partition, Segment};
 pub use restore::{Restore, RestoreOptions, RestoreReport};
+pub use steps::StepFile;

@@ -22,19 +22,28 @@ pub(super) fn path(dir: &Path, sha256: &str) -> PathBuf {
 
 /// Checks that the file exists and has the content that its name says.
 pub(super) fn verify(dir: &Path, sha256: &str) -> Result<(), Error> {
-    let path = path(dir, sha256);
-    let read = || {
-        let mut file = BufReader::with_capacity(1 << 20, File::open(&path)?);
-        let mut content = Context::new(&SHA256);
-        while let piece @ [_, ..] = file.fill_buf()? {
-            content.update(piece);
-            let size = piece.len();
-            file.consume(size);
-        }
-        let is_intact = hex::encode(content.finish().as_ref()) == sha256;
-        if is_intact { Ok(()) } else { Err(io::Error::other("the artifact is damaged: its SHA-256 does not match")) }
-    };
-    block_in_place(read).map_err(|error| Error::failed(error).at(path.display()))
+    verify_file(&path(dir, sha256), sha256)
+}
+
+pub(super) fn verify_file(path: &Path, sha256: &str) -> Result<(), Error> {
+    let failed = |problem: String| Err(Error::failed(problem).at(path.display()));
+    match block_in_place(|| sha256_of(path)) {
+        Ok(actual) if actual == sha256 => Ok(()),
+        Ok(_) => failed("the file is damaged: its SHA-256 does not match".to_owned()),
+        Err(error) => failed(error.to_string()),
+    }
+}
+
+/// In hexadecimal.
+pub(super) fn sha256_of(path: &Path) -> io::Result<String> {
+    let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
+    let mut content = Context::new(&SHA256);
+    while let piece @ [_, ..] = file.fill_buf()? {
+        content.update(piece);
+        let size = piece.len();
+        file.consume(size);
+    }
+    Ok(hex::encode(content.finish().as_ref()))
 }
 
 /// The downloads of one backup run.

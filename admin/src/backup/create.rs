@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use arqon_proto::{Batch, DecodeError, TopicClass, named_artifacts, records};
+use arqon_proto::{Batch, DecodeError, TopicClass, named_artifacts, records, wire::StepRecord};
 use arqon_sdk::Client;
 use tokio::task::block_in_place;
 
@@ -16,6 +16,7 @@ use super::dead_letters;
 use super::existing::{self, Damaged, Verification, sync_dir};
 use super::manifest::{Manifest, Partition, partition_dir_name};
 use super::segment::{Writer, batches};
+use super::steps::{self, StepWriter};
 use super::topic::TopicClient;
 use crate::settings::TopicSettings;
 use crate::{Error, Progress, ProgressFn};
@@ -122,6 +123,10 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     for damaged in &damaged {
         run.rewrite_segment(damaged).await?;
     }
+    // First, so that even an unfinished backup has the steps of its jobs.
+    if run.source.allows_steps() {
+        run.save_steps(&spans).await?;
+    }
     // The artifacts of earlier runs may be damaged, and a backup that began before version 5 lacks them.
     if topic.class != TopicClass::Events.name() || !run.manifest.artifacts.is_empty() {
         for batch in batches(dir, &run.manifest.segments().cloned().collect::<Vec<_>>()) {
@@ -166,7 +171,7 @@ async fn record_dead_letters(
         let first = if saved.segments.is_empty() { start } else { saved.first_offset() };
         missing_count += open.range((partition, 0)..(partition, first)).count();
         let letters = open.range((partition, first)..(partition, end.max(first)));
-        saved.dead_letters = letters.map(|((_, offset), reason)| (*offset, reason.clone())).collect();
+        saved.dead_letters = letters.map(|((_, offset), letter)| (*offset, letter.reason.clone())).collect();
     }
     if missing_count > 0 {
         let topic = &manifest.topic;
@@ -267,6 +272,55 @@ impl Run<'_> {
             self.downloads.save(self.source.client, self.dir, &mut self.manifest, name).await?;
         }
         Ok(())
+    }
+
+    /// Refreshes the steps of the jobs that were open at the last run, and adds those of newer jobs.
+    async fn save_steps(&mut self, spans: &[(u64, u64)]) -> Result<(), Error> {
+        for (partition, &(start, end)) in (0..).zip(spans) {
+            let saved = &self.manifest.partitions[partition as usize];
+            let first_ended = saved.ended.iter().flatten().next().filter(|(first, _)| *first == 0);
+            let first_open_job = first_ended.map_or(0, |(_, end)| *end);
+            let first_job = if saved.segments.is_empty() { start } else { saved.first_offset() };
+            let mut writer = StepWriter::new(self.dir);
+            let mut from = 0;
+            if let Some(earlier) = saved.steps.clone() {
+                match earlier.verify(self.dir) {
+                    Ok(()) => {
+                        from = earlier.first_open_job;
+                        for step in earlier.read(self.dir)? {
+                            let step = step?;
+                            if step.job < from.max(start) {
+                                self.save_step(&mut writer, &step).await?;
+                            }
+                        }
+                    }
+                    Err(_) if start <= first_job => self.downloads.repaired.push(earlier.name()),
+                    Err(error) => {
+                        let advice = "the queue no longer retains all its jobs; choose another directory with --out";
+                        return Err(error.with_advice(advice));
+                    }
+                }
+            }
+            let mut request = self.source.steps_from(partition, from, false);
+            while let Some(page) = self.source.next_steps(&mut request).await? {
+                for step in page.iter().filter(|step| step.job < end) {
+                    self.save_step(&mut writer, step).await?;
+                }
+                request.take_if(|next| next.offset >= end);
+            }
+            self.manifest.partitions[partition as usize].steps = writer.finish(first_open_job.max(from))?;
+        }
+        if self.manifest.step_files().next().is_some() {
+            block_in_place(|| self.manifest.store(self.dir))?;
+        }
+        steps::remove_unlisted(self.dir, &self.manifest)
+    }
+
+    async fn save_step(&mut self, writer: &mut StepWriter<'_>, step: &StepRecord) -> Result<(), Error> {
+        for name in steps::artifacts_of(step) {
+            self.downloads.save(self.source.client, self.dir, &mut self.manifest, name).await?;
+        }
+        writer.add(step)
     }
 
     /// Makes a segment durable, and only then lists it in the manifest.

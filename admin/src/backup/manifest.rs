@@ -5,7 +5,8 @@
 //!   DIR/partition-0/00000000000000000000.seg    data batches of partition 0 as on the wire, back to back
 //!                  /00000000000000120000.seg    those from offset 120000 on
 //!   DIR/partition-1/...
-//!   DIR/artifacts/SHA256                        an artifact that an event references
+//!   DIR/artifacts/SHA256                        an artifact that an event or a step references
+//!   DIR/steps/SHA256                            the recorded steps of one partition's jobs
 //! ```
 //!
 //! A `NAME.tmp` file next to any of these is an incomplete write. Batches keep their headers (with the original
@@ -23,12 +24,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::legacy;
+use super::steps::StepFile;
 use crate::Error;
 use crate::settings::TopicSettings;
 
 pub(super) const MANIFEST_NAME: &str = "manifest.json";
 const FORMAT: &str = "arqonbus-topic-backup";
-/// The version that is written. It adds [`Partition::ended`] and [`Partition::dead_letters`].
+/// The version that is written. It adds [`Partition::ended`], [`Partition::dead_letters`] and [`Partition::steps`].
 const VERSION: u32 = 6;
 /// The first version that has all settings, and promises that artifacts and joins are restored.
 pub(super) const COMPLETE_VERSION_MIN: u32 = 5;
@@ -82,6 +84,9 @@ pub struct Partition {
     /// The original offsets of the jobs that had an open dead letter at the start of the last run, with its reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dead_letters: BTreeMap<u64, String>,
+    /// The recorded steps of its jobs, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<StepFile>,
     /// During a restore: the offsets of the jobs that must not run, because they may have fired.
     #[serde(skip)]
     pub fired: BTreeSet<u64>,
@@ -246,6 +251,10 @@ impl Manifest {
         self.partitions.iter().flat_map(|partition| &partition.segments)
     }
 
+    pub(super) fn step_files(&self) -> impl Iterator<Item = &StepFile> {
+        self.partitions.iter().flat_map(|partition| &partition.steps)
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.partitions.iter().map(Partition::bytes).sum()
     }
@@ -330,8 +339,9 @@ impl Manifest {
         if self.partitions.is_empty() || !in_order {
             return Err("its partitions are not numbered from 0".to_owned());
         }
-        if let Some(name) = self.artifacts.iter().find(|name| !name.bytes().all(|byte| byte.is_ascii_hexdigit())) {
-            return Err(format!("artifact {name:?} should be named by its SHA-256"));
+        let mut names = self.artifacts.iter().chain(self.step_files().map(|file| &file.sha256));
+        if let Some(name) = names.find(|name| !name.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+            return Err(format!("file {name:?} should be named by its SHA-256"));
         }
         for Partition { partition, segments, .. } in &self.partitions {
             let mut end: Option<u64> = None;

@@ -11,6 +11,7 @@ mod message_size;
 mod references;
 mod restored;
 mod rewrite;
+mod steps;
 mod timestamps;
 mod writer;
 
@@ -18,17 +19,18 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use arqon_proto::{
-    DecodeError, LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, records, results_topic_of, wire,
+    DecodeError, Feature, LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, records, results_topic_of, wire,
 };
-use arqon_sdk::Client;
+use arqon_sdk::{Client, Event};
 use tokio::task::block_in_place;
 
 use self::references::{References, header};
 use self::restored::Restored;
+use self::steps::RestoredSteps;
 use self::writer::{PartitionWriter, Piece, pieces};
 use super::manifest::{COMPLETE_VERSION_MIN, Manifest, Partition};
 use super::segment::{batches, verify};
-use super::{artifacts, dead_letters};
+use super::{artifacts, dead_letters, topic::TopicClient};
 use crate::settings::{Schedule, TopicSettings};
 use crate::{Control, Error, Progress, ProgressFn};
 
@@ -112,6 +114,7 @@ impl Restore {
             block_in_place(|| verify(dir, segment, |size| progress(Progress::Advanced(size))))?;
         }
         manifest.artifacts.iter().try_for_each(|sha256| artifacts::verify(dir, sha256))?;
+        manifest.step_files().try_for_each(|file| file.verify(dir))?;
         progress(Progress::PhaseFinished);
         let joined =
             options.joined.iter().map(|(dir, _)| Manifest::read_restorable(dir, true)).collect::<Result<_, _>>()?;
@@ -145,6 +148,10 @@ impl Restore {
             return Err(Error::failed(problem).at(name));
         }
         self.check_key_order(&target, progress)?;
+        let steps = match target.class == TopicClass::Jobs.name() && !target.exclusive {
+            true => RestoredSteps::select(&self.dir, manifest, self.options.all_jobs)?,
+            false => RestoredSteps::default(),
+        };
         let mut manifest = manifest.clone();
         if self.options.all_jobs || target.exclusive || config.exclusive {
             // In an exclusive queue, `refire` decides.
@@ -173,7 +180,7 @@ impl Restore {
             topic_ids: HashMap::new(),
             uploads: HashMap::new(),
         };
-        let has_large_payloads = references.is_queue() && self.check_jobs(&mut references, progress).await?;
+        let has_large_payloads = references.is_queue() && self.check_jobs(&mut references, &steps, progress).await?;
         let append_time = timestamps::defer_append_time(&mut config);
         match exists {
             true => create_topic(control, config).await?,
@@ -181,11 +188,18 @@ impl Restore {
         }
         let topic = client.describe_topic(name).await?;
         check_topic(&topic, manifest)?;
+        if !steps.is_empty() && !TopicClient::new(client, &topic).allows_steps() {
+            let format = Feature::RecordedSteps.format();
+            let problem =
+                format!("the backup has steps, which need format {format}; run `arqon cluster finish-upgrade`");
+            return Err(Error::failed(problem).at(name));
+        }
         grown_queue::warn_of_moved_jobs(&self.dir, manifest, &topic, progress)?;
         if self.options.replication.is_none() {
             warn_of_low_replication(client, &topic, progress).await?;
         }
-        let manifest = &without_kept_dead_letters(client, manifest.clone(), name, progress).await?;
+        let (manifest, replaced_letters) =
+            &without_kept_dead_letters(client, manifest.clone(), name, &steps, progress).await?;
         references.target = Restored::new(manifest, topic.clone());
         let mut present = 0;
         for &Partition { partition, .. } in &manifest.partitions {
@@ -200,9 +214,7 @@ impl Restore {
         let events_written = manifest.records() - present;
         let has_paused = topic.exclusive && events_written > 0;
         if has_paused {
-            let request =
-                control.request(wire::PauseQueueRequest { topic: name.to_owned(), group: String::new(), paused: true });
-            control.client().pause_queue(request).await?;
+            steps::set_paused(control, &topic, "", true).await?;
         }
         if present == 0 {
             let config = TopicSettings::from(topic.clone()).config;
@@ -217,14 +229,24 @@ impl Restore {
         // A queue that refuses large payloads can still have some: from an edge, or from before the setting changed.
         let is_refused = has_large_payloads && !client.queue_settings(name).await?.large_payloads;
         let allow = |allowed| wire::QueueSettingsChange { large_payloads: Some(allowed), ..Default::default() };
+        if !steps.is_empty() {
+            steps::pause(control, &topic).await?;
+        }
         if is_refused {
             client.configure_queue(name, allow(true)).await?;
         }
-        let written = write(&mut references, progress).await;
+        let written = write(&mut references, &steps, progress).await;
         if is_refused {
             client.configure_queue(name, allow(false)).await?;
         }
-        written?;
+        if steps.is_empty() {
+            written?;
+        } else {
+            written
+                .map_err(|error| error.with_advice("the queue stays paused until a restore has stored its steps"))?;
+            client.drop_dead_letters(name, replaced_letters).await?;
+            steps::resume(control, &topic, progress).await?;
+        }
         timestamps::enable_append_time(control, &topic, append_time).await?;
         // Last, because the events may be older than the schemas.
         let add = manifest.settings.schema_list();
@@ -311,26 +333,28 @@ impl Restore {
         Ok(queues)
     }
 
-    /// Checks the references of all jobs before anything is changed. Returns whether any has a large payload.
-    async fn check_jobs(&self, references: &mut References<'_>, progress: ProgressFn<'_>) -> Result<bool, Error> {
-        let mut has_large_payloads = false;
-        let mut count = 0;
-        let mut first = None;
+    /// Checks the references of all jobs and steps before anything is changed. Returns whether any has a large payload.
+    async fn check_jobs(
+        &self,
+        references: &mut References<'_>,
+        steps: &RestoredSteps,
+        progress: ProgressFn<'_>,
+    ) -> Result<bool, Error> {
+        let mut has_large_payloads = steps.has_large_values;
+        let mut problems = steps.problems.clone();
         let manifest = references.target.manifest;
         for saved in &manifest.partitions {
             for piece in pieces(&self.dir, saved, true, 0) {
                 let (sequence, Piece::Record(job, _)) = piece? else { continue };
                 has_large_payloads |= header(&job, LARGE_PAYLOAD_HEADER).is_some();
                 if let Some(problem) = references.problem(&job).await? {
-                    let topic = &self.manifest.topic;
-                    let offset = saved.first_offset() + sequence;
-                    first.get_or_insert(format!("{topic}/{}/{offset} {problem}", saved.partition));
-                    count += 1;
+                    problems.insert((saved.partition, saved.first_offset() + sequence), problem);
                 }
             }
         }
-        if let Some(first) = first {
-            let problem = format!("cannot restore {count} of the jobs in full: {first}");
+        if let Some(((partition, offset), first)) = problems.first_key_value() {
+            let (count, topic) = (problems.len(), &self.manifest.topic);
+            let problem = format!("cannot restore {count} of the jobs in full: {topic}/{partition}/{offset} {first}");
             let effect = "such jobs lose their attached artifacts, or expire if they lack their payload or joined jobs";
             if self.manifest.version >= COMPLETE_VERSION_MIN && !self.options.allow_missing {
                 return Err(Error::failed(format!("{problem}; with --allow-missing, {effect}")));
@@ -367,23 +391,43 @@ impl Restore {
 }
 
 /// Deleting a queue keeps its dead letters, and a job must not have two. The queue `name` must exist.
+///
+/// A retry of a kept dead letter would not find its job's steps. Such a job gets a new one, and the old one is returned.
 async fn without_kept_dead_letters(
     client: &Client,
     mut manifest: Manifest,
     name: &str,
+    steps: &RestoredSteps,
     progress: ProgressFn<'_>,
-) -> Result<Manifest, Error> {
+) -> Result<(Manifest, Vec<Event>), Error> {
+    let mut replaced = Vec::new();
     if name == manifest.topic && manifest.partitions.iter().any(|saved| !saved.dead_letters.is_empty()) {
         let kept = dead_letters::open(client, &manifest, progress).await?;
         for Partition { partition, dead_letters, .. } in &mut manifest.partitions {
-            dead_letters.retain(|offset, _| !kept.contains_key(&(*partition, *offset)));
+            dead_letters.retain(|job, _| match kept.get(&(*partition, *job)).map(|letter| letter.location) {
+                Some(_) if !steps.has((*partition, *job)) => false,
+                Some((partition, offset)) => {
+                    replaced.push(Event {
+                        topic: format!("{name}.dead").into(),
+                        partition,
+                        offset,
+                        ..Event::default()
+                    });
+                    true
+                }
+                None => true,
+            });
         }
     }
-    Ok(manifest)
+    Ok((manifest, replaced))
 }
 
 /// Writes the partitions in rounds, because a follow-up needs the offsets of its jobs in all of them.
-async fn write<'a>(references: &mut References<'a>, progress: ProgressFn<'a>) -> Result<(), Error> {
+async fn write<'a>(
+    references: &mut References<'a>,
+    steps: &RestoredSteps,
+    progress: ProgressFn<'a>,
+) -> Result<(), Error> {
     let mut writers = Vec::new();
     for saved in &references.target.manifest.partitions {
         writers.push(PartitionWriter::open(references, saved, progress).await?);
@@ -397,7 +441,7 @@ async fn write<'a>(references: &mut References<'a>, progress: ProgressFn<'a>) ->
     for writer in writers {
         writer.finish(references).await?;
     }
-    Ok(())
+    steps.write(references).await
 }
 
 /// Only a queue can own artifacts, so this creates an empty one, whose artifacts are retained as long as `topic`'s events.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use arqon_proto::{Batch, limits, wire};
+use arqon_proto::{Batch, Feature, TopicClass, limits, wire};
 use arqon_sdk::Client;
 use wire::{JobState, frame::Body, list_offsets::At};
 
@@ -112,6 +112,43 @@ impl<'a> TopicClient<'a> {
             next = offset + 1;
         }
         Ok(ended)
+    }
+
+    /// The request for the steps of all jobs from `offset` on. See [`Self::next_steps`].
+    pub(super) fn steps_from(&self, partition: u32, offset: u64, omits_values: bool) -> Option<wire::ReadSteps> {
+        let topic = self.topic.topic.clone();
+        let count = limits::STEP_JOB_COUNT_MAX;
+        Some(wire::ReadSteps { topic, partition, offset, count, omits_values, ..Default::default() })
+    }
+
+    /// Reads one page of steps, and replaces `request` with that for the next page, if there is one.
+    pub(super) async fn next_steps(
+        &self,
+        request: &mut Option<wire::ReadSteps>,
+    ) -> Result<Option<Vec<wire::StepRecord>>, Error> {
+        let Some(sent) = request.take() else { return Ok(None) };
+        let (Body::StepPage(page), _) = self.client.request(Body::ReadSteps(sent.clone().into()), Vec::new()).await?
+        else {
+            return Err(Error::failed("unexpected response to ReadSteps").at(self.location(sent.partition)));
+        };
+        *request = match page.cursor {
+            Some(cursor) => Some(wire::ReadSteps { cursor, ..sent }),
+            None => page.next_job.map(|offset| wire::ReadSteps { offset, cursor: 0, ..sent }),
+        };
+        Ok(Some(page.steps))
+    }
+
+    /// Stores steps without a lease.
+    pub(super) async fn store_steps(&self, partition: u32, steps: Vec<wire::StepRecord>) -> Result<(), Error> {
+        let request = wire::StoreSteps { topic: self.topic.topic.clone(), partition, steps, ..Default::default() };
+        self.client.request(Body::StoreSteps(request.into()), Vec::new()).await?;
+        Ok(())
+    }
+
+    /// Whether the topic is a queue whose jobs can record steps.
+    pub(super) fn allows_steps(&self) -> bool {
+        let topic = self.topic;
+        topic.class == TopicClass::Jobs.name() && !topic.exclusive && topic.format >= Feature::RecordedSteps.format()
     }
 
     /// Cancels the job at `offset`, unless it has already finished.

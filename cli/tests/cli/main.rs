@@ -49,6 +49,7 @@ mod running;
 mod samples;
 mod schemas;
 mod shim_pulses;
+mod steps;
 mod topics;
 mod tour;
 mod traces;

@@ -147,7 +147,7 @@ impl References<'_> {
         Some(())
     }
 
-    async fn link_artifacts(&mut self, record: &mut Record) -> Result<(), Error> {
+    pub(super) async fn link_artifacts(&mut self, record: &mut Record) -> Result<(), Error> {
         let mut kept = Vec::new();
         let mut lost = Vec::new();
         for name in named_artifacts(headers(record)).unwrap_or_default() {

@@ -7,9 +7,11 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::{TIMEOUT, checksums, configure, files, wait_for_backup};
+use crate::composing::connect;
 use crate::outcomes::{one, text};
 use crate::permissions::token;
 use crate::running::{Cluster, Role, arqon, eventually, fail, run, succeed};
+use crate::steps::{step, take};
 
 /// Blocks every event. A restored node compiles it during the first write, which must end within the request timeout.
 const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/minimal.wasm");
@@ -89,6 +91,50 @@ fn an_undeleted_queue_keeps_its_promotion() {
     text(&cluster, &format!("topic undelete a.jobs --from {backup} --yes"), "");
     assert_eq!(promotions(), before);
     cluster.stop();
+}
+
+/// The first step is only in the archive, and the second is stored just before the backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_resumes_from_its_steps_after_an_undelete_and_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let old = prepare(folder.path(), "old");
+    let new = prepare(folder.path(), "new");
+    let cluster = Cluster::start(1, &old);
+    text(&cluster, "topic create a.jobs --partitions 1", "");
+    text(&cluster, "queue set a.jobs --large-payloads", "");
+    text(&cluster, "publish a.jobs", "done\n");
+    let client = connect(&cluster).await;
+    let (job, mut worker) = take(&client, "a.jobs").await;
+    step(&job, "mail", "archived").await.unwrap();
+    job.finish(arqon_sdk::NewEvent::new("")).await.unwrap();
+    drop(job);
+    worker.stop(TIMEOUT).await;
+    text(&cluster, "publish a.jobs", &large_lines("job"));
+    text(&cluster, "work a.jobs --group default --limit 8 --exec true", "");
+    text(&cluster, "publish a.jobs", "open\n");
+    wait_until_remote(&cluster, "a.jobs");
+    let large = "x".repeat(1_100_000);
+    let run_job = async |cluster: &Cluster, value: &str| {
+        let client = connect(cluster).await;
+        let archived = client.job_at("a.jobs", 0, 0).unwrap().steps(true).await.unwrap().calls.remove(0);
+        assert_eq!(archived.value.unwrap().payload, r#""archived""#);
+        let (job, worker) = take(&client, "a.jobs").await;
+        assert!(step(&job, "scan", value).await.unwrap() == large, "the step has run again");
+        (job, worker)
+    };
+    let running = run_job(&cluster, &large).await;
+    let backup = folder.path().join("backup").display().to_string();
+    text(&cluster, &format!("cluster backup --to {backup}"), "");
+    drop(running);
+
+    text(&cluster, "topic delete a.jobs --all --yes", "");
+    text(&cluster, &format!("topic undelete a.jobs --from {backup} --yes"), "");
+    text(&cluster, "queue resume a.jobs", "");
+    run_job(&cluster, "again").await;
+    cluster.kill();
+
+    succeed(&mut restore(&new, &backup), b"");
+    run_job(&Cluster::start(1, &new), "again").await;
 }
 
 #[test]
