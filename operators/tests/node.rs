@@ -13,10 +13,10 @@ use std::{
 
 use arqon_operators::{
     AttemptError, BatchJob, BatchOperator, BatchResults, Batching, Error, HttpShim, HttpShimConfig, JobEnd, JobError,
-    JobReporter, Operator, RunOptions, result_id, run, run_batches, run_http,
+    JobReporter, Operator, RunOptions, current_steps, result_id, run, run_batches, run_http,
 };
 use arqon_proto::{Claims, EventType, TokenAlgorithm, TokenKeyPair, TokenSigner, wire};
-use arqon_sdk::{Client, ConsumerOptions, Event, From, NewEvent, Options, ProducerOptions};
+use arqon_sdk::{Client, ConsumerOptions, Event, From, NewEvent, Options, ProducerOptions, Step};
 use arqon_spine::{Config, ListenAddresses, Node};
 use tempfile::TempDir;
 use tokio::{
@@ -252,6 +252,50 @@ async fn a_native_operator_stores_one_result_per_job() {
             other => assert_eq!(payload(result), format!("echo {other}")),
         }
     }
+    bus.node.shutdown().await;
+}
+
+/// Sends a mail, saves its progress, and fails to pay in its first attempt. Lists each run of a step with its key.
+struct Order(Arc<Mutex<Vec<(&'static str, String)>>>);
+
+impl Operator for Order {
+    async fn run(&self, _: &Event, attempt: u32) -> Result<NewEvent, JobError> {
+        let steps = current_steps()?;
+        let step = |name, outcome: Result<u32, String>| {
+            let steps = steps.clone();
+            async move {
+                let function = |key| {
+                    self.0.lock().unwrap().push((name, key));
+                    std::future::ready(outcome)
+                };
+                steps.run(Step::new(name), &BTreeMap::from([("order", 7)]), function).await.unwrap()
+            }
+        };
+        let mail = step("mail", Ok(attempt)).await.unwrap();
+        let restored = steps.restored().await.unwrap().map(|checkpoint| payload(&checkpoint));
+        if restored.is_none() {
+            steps.checkpoint(NewEvent::new("mailed")).await.unwrap();
+        }
+        let paid = step("pay", if attempt == 1 { Err("declined".to_owned()) } else { Ok(attempt) }).await;
+        let paid = paid.map_err(|reason| JobError::retry(Duration::ZERO, reason))?;
+        Ok(NewEvent::new(format!("{mail} {restored:?} {paid}")))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_attempt_resumes_from_its_steps_and_its_checkpoint() {
+    let bus = Bus::start().await;
+    bus.create("order.jobs").await;
+    let client = bus.client(bus.token("", &["subscribe:order.jobs", "publish:order.results", "execute:generic"])).await;
+    bus.publish("order.jobs", 1, |_| String::new()).await;
+    let runs = Arc::default();
+    let options = RunOptions::new("order.jobs", "g");
+    let stop = async { assert_eq!(payload(&bus.results("order.results", 1).await[0]), r#"1 Some("mailed") 2"#) };
+    run(&client, registration("order-1"), options, Order(Arc::clone(&runs)), stop).await.unwrap();
+    let (names, keys): (Vec<_>, Vec<_>) = runs.lock().unwrap().iter().cloned().unzip();
+    assert_eq!(names, ["mail", "pay", "pay"]);
+    assert!(keys[0] != keys[1] && keys[1] == keys[2], "{keys:?}");
+    assert!(current_steps().is_err());
     bus.node.shutdown().await;
 }
 

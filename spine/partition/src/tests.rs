@@ -3,7 +3,7 @@
 mod artifacts;
 mod backlog;
 mod circuits;
-mod cluster;
+pub(crate) mod cluster;
 mod compaction;
 mod consumers;
 mod dead_letters;
@@ -18,7 +18,7 @@ mod jobs;
 mod lookups;
 mod outcomes;
 mod produce;
-mod queue;
+pub(crate) mod queue;
 mod random_options;
 mod replays;
 mod retention;

@@ -836,3 +836,32 @@ fn ended_jobs_of_format_20_match_their_fixture() {
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!([0, 1, 2, 3].map(|job| state.is_settled(job)), [true, false, true, false]);
 }
+
+/// The steps of job 0 and of a replay of job 300 are flushed. Then job 0 stores a large checkpoint.
+#[test]
+fn steps_of_format_20_match_their_fixture() {
+    use wire::{JobsCommand, StepRecord, StepState};
+    let apply = |state: &mut PartitionState, index, jobs| {
+        let mut entry = control(ControlRecord { jobs: Some(jobs), ..Default::default() });
+        (entry.header.index.0, entry.header.base_offset) = (index, Offset(301));
+        state.apply(&entry).unwrap();
+    };
+    let step = |job, group: &str| StepRecord { job, group: group.into(), ..Default::default() };
+    let replay = format!("{REPLAY_GROUP}r");
+    let raise = commands("", vec![Command::RaiseFormat(wire::RaiseFormatCommand { format: 20 })]);
+    let mut state = after([raise, data(0, 0, 0, 301, 0)]);
+    apply(&mut state, 3, JobsCommand { steps: vec![step(0, "g"), step(300, &replay)], ..Default::default() });
+    let step_index = state.step_index().recent(0..301).cloned().collect();
+    let checkpoint = StepRecord { state: StepState::Checkpoint.into(), checkpoint_count: 2, ..step(0, "g") };
+    let hold = wire::ArtifactHold { topic: "a.artifacts".into(), time_ms: 7_200_000, until_derived: false };
+    let steps = vec![step(0, "g"), checkpoint];
+    apply(&mut state, 4, JobsCommand { step_index, steps, step_holds: vec![hold], ..Default::default() });
+    let bytes = state_fixture("partition-state-v20-steps.bin", &state.checkpoint());
+    assert_eq!(bytes, state.checkpoint());
+    let state = PartitionState::restore(&bytes).unwrap();
+    let index = state.step_index();
+    assert_eq!(Vec::from_iter(index.recent(0..301).map(|job| (&job.entries[..], job.checkpoint))), [(&[4][..], 4)]);
+    let flushed =
+        [("g", 0), ("g", 300), (&*replay, 300)].map(|(group, job)| index.flushed(group, job..job + 1).count());
+    assert_eq!((flushed, state.oldest_artifact_ms(|_| true)), ([1, 0, 1], Some(7_200_000)));
+}

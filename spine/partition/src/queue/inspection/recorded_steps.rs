@@ -161,3 +161,61 @@ async fn commands_in(replica: &Replica, entries: Range<u64>) -> Result<Vec<(u64,
     }
     read.iter().map(|entry| Ok((entry.header.index.0, jobs_command_in(entry)?))).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use arqon_proto::Session;
+    use wire::{ErrorCode, LeaseRef};
+
+    use super::*;
+    use crate::{
+        Partition, StepValues,
+        tests::{
+            cluster::{Cluster, JOBS, code},
+            queue::{nack, put_jobs, take},
+        },
+    };
+
+    /// Stores steps of these jobs. A lease overrides the job.
+    async fn store(jobs: &Partition, lease: Option<LeaseRef>, of_jobs: Range<u64>) -> Result<(), Error> {
+        let steps = of_jobs.map(|job| StepRecord { job, group: "g".into(), ..Default::default() });
+        let request = wire::StoreSteps { group: "g".into(), lease, ..Default::default() };
+        jobs.store_steps(&Session::default(), request, StepValues::new(steps.collect())?).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_the_current_lease_stores_steps() {
+        let cluster = Cluster::start(1).await;
+        let jobs = cluster.leader(JOBS).await;
+        put_jobs(&jobs, 1).await;
+        let store_as = |attempt| store(&jobs, Some(LeaseRef { offset: 0, attempt }), 7..8);
+        let first = take(&jobs, 1).await;
+        store_as(1).await.unwrap();
+        jobs.nack(nack(&first, 0)).await.unwrap();
+        assert_eq!(code(store_as(1).await), ErrorCode::LeaseLost);
+        take(&jobs, 1).await;
+        assert_eq!(code(store_as(1).await), ErrorCode::LeaseLost);
+        store_as(2).await.unwrap();
+        let steps = jobs.read_steps(&wire::ReadSteps::default()).await.unwrap().steps;
+        assert_eq!(Vec::from_iter(steps.iter().map(|step| (step.job, step.attempt))), [(0, 1), (0, 2)]);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_read_after_a_flush_touches_only_the_entries_of_its_job() {
+        let mut cluster = Cluster::start(1).await;
+        let jobs = cluster.leader(JOBS).await;
+        put_jobs(&jobs, 1).await;
+        // The first group also waits for the format to be recorded.
+        take(&jobs, 1).await;
+        for of_jobs in [0..1, 1..2, 0..2, 1..3_000, 1..2, 0..1] {
+            store(&jobs, None, of_jobs).await.unwrap();
+        }
+        drop(jobs);
+        cluster.restart().await;
+        let jobs = cluster.leader(JOBS).await;
+        assert_eq!(jobs.read_steps(&wire::ReadSteps::default()).await.unwrap().steps.len(), 3);
+        assert_eq!(jobs.replica().machine.lock().state.step_index().flushed("g", 0..1).count(), 1);
+        let wanted = Wanted { jobs: 0..1, replay_group: String::new(), other_groups: BTreeSet::new() };
+        assert_eq!(locate(jobs.replica(), &wanted).await.unwrap().entries.len(), 3);
+    }
+}
