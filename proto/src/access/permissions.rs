@@ -406,7 +406,7 @@ mod tests {
     const CONTROL: &str = include_str!("../../proto/arqonbus/v1/control.proto");
 
     /// Connection-level frames, which need no permission, and responses.
-    const OTHERS: [&str; 32] = [
+    const OTHERS: [&str; 34] = [
         "Detach",
         "Hello",
         "Credit",
@@ -457,7 +457,7 @@ mod tests {
     #[test]
     fn every_request_of_a_frame_is_in_the_table() {
         let bodies = bodies();
-        assert_eq!(bodies.len(), 68);
+        assert_eq!(bodies.len(), 72);
         for (message, number) in bodies {
             // An empty message in the field of that number.
             let tag = (u32::from(number) << 3) | 2;

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use arqon_archive::extents;
 use arqon_proto::{Batch, BatchKind, FORMAT_NEWEST, Feature, Header, Offset, RaftIndex, Term, limits, wire};
 use arqon_raft::StateMachine;
-use arqon_spine_core::state::{PartitionMachine, PartitionState, Predecessor, Queue, ranges_of};
+use arqon_spine_core::state::{PartitionMachine, PartitionState, Predecessor, Queue, REPLAY_GROUP, ranges_of};
 use bytes::Bytes;
 use prost::Message;
 use wire::{archive_command::Command as ArchiveCommand, queue_command::Command};
@@ -54,6 +54,9 @@ fn hint(random: &mut Random, end: u64, message: &str, field: &str) -> Option<Val
             _,
             "due_ms" | "expires_ms" | "artifacts_ms" | "delay_ms" | "lease_ms" | "hold_ms" | "session_ms" | "sequence",
         ) if random.one_in(20) => Value::Number(u64::MAX),
+        ("StepRecord", "arguments" | "value" | "site") => Value::Absent,
+        ("StepRecord" | "StepEntries", "group") if random.one_in(4) => Value::Text(format!("{REPLAY_GROUP}r")),
+        ("StepRecord" | "StepEntries", "job") if random.one_in(8) => Value::Number(random.pick(&[300, u64::MAX])),
         ("QueuePass", "end")
         | ("JobsCommand", "ended" | "cancelled")
         | (_, "first" | "offset" | "start" | "acked_floor") => {
@@ -202,6 +205,14 @@ impl Case {
         self.propose_control(wire::ControlRecord { archive, ..Default::default() });
     }
 
+    /// Flushes the step index as of the applied entries, which a random one would hardly ever match.
+    fn flush_steps(&mut self) {
+        let step_index = self.leader.lock().state.step_index().recent(0..u64::MAX).cloned().collect();
+        let steps = vec![self.message("StepRecord"), self.message("StepRecord")];
+        let jobs = Some(wire::JobsCommand { step_index, steps, ..Default::default() });
+        self.propose_control(wire::ControlRecord { jobs, ..Default::default() });
+    }
+
     fn apply_next(&mut self) {
         let Some(batch) = self.proposed.pop_front() else { return };
         let shown =
@@ -269,7 +280,8 @@ fn random_entries_leave_partition_replicas_equal() {
                 }
                 38..43 => case.grant_next(),
                 43..45 => case.upload_next(),
-                45..89 => case.apply_next(),
+                45..47 => case.flush_steps(),
+                47..89 => case.apply_next(),
                 89..97 => case.restart_follower(),
                 97 => case.change_leader(),
                 _ => {
