@@ -1,4 +1,4 @@
-//! `arqon-bench python`: compares the Python SDK with the Rust SDK, nats-py and Celery.
+//! `arqon-bench python`: compares the Python SDK with the Rust SDK, nats-py, Celery and DBOS.
 //!
 //! | case | measures |
 //! |---|---|
@@ -37,8 +37,20 @@ use crate::{
 const PROGRAM: &str = include_str!("python/client.py");
 const BATCH: u64 = 1_000;
 const SIZE: usize = 1_024;
-const CASES: [&str; 11] =
-    ["batches", "send", "work", "handler", "map", "task", "history", "celery", "fairness", "partitions", "idle"];
+const CASES: [&str; 12] = [
+    "batches",
+    "send",
+    "work",
+    "handler",
+    "map",
+    "task",
+    "history",
+    "celery",
+    "dbos",
+    "fairness",
+    "partitions",
+    "idle",
+];
 
 /// Arguments of `python`.
 #[derive(Clone, Debug, clap::Args)]
@@ -46,7 +58,7 @@ const CASES: [&str; 11] =
     arqon-bench python --python venv/bin/python\n\n\
     docs/bench/method.md explains the results.")]
 pub struct PythonArgs {
-    /// Run only these cases [default: all but celery, fairness, partitions and idle]
+    /// Run only these cases [default: all but celery, dbos, fairness, partitions and idle]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = CASES)]
     cases: Vec<String>,
     /// Events or jobs per round and client, in thousands

@@ -17,9 +17,10 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from http.client import HTTPConnection
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 from uuid import uuid4
@@ -38,6 +39,9 @@ IDLE_SETTLE_SECONDS = 6
 IDLE_SECONDS = 10
 # Celery gets this fraction of the jobs, so that its rounds are not much longer.
 CELERY_DIVISOR = 20
+# The same for the jobs with steps, on both systems.
+STEPS_DIVISOR = 100
+ROUND_UNITS = {"jobs": "1/s", "CPU per job": "us", "round trip": "ms"}
 
 Line = tuple[str, str, float, str]
 
@@ -52,7 +56,7 @@ class Settings:
 
 
 @contextmanager
-def running(*command: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
+def running(*command: str, user: str | None = None, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
     """A child process that ends with the block, or with this process."""
     prctl = ctypes.CDLL(None).prctl
     path = os.pathsep.join(filter(None, [str(HERE), os.environ.get("PYTHONPATH")]))
@@ -61,6 +65,7 @@ def running(*command: str, **variables: str) -> Iterator[subprocess.Popen[bytes]
         env=os.environ | variables | {"PYTHONPATH": path},
         stdout=subprocess.PIPE,
         start_new_session=True,
+        user=user,
         preexec_fn=lambda: prctl(PR_SET_PDEATHSIG, signal.SIGTERM),  # noqa: PLW1509 (no other thread is running)
     ) as child:
         try:
@@ -105,17 +110,21 @@ def call(python: str, count: int, pids: list[int], **variables: str) -> list[flo
     return [float(word) for word in output.split()]
 
 
-def on_arqonbus(settings: Settings) -> list[float]:
-    with running(sys.executable, "-m", "arqonbus", "worker", "task_queues:app") as worker:
-        figures = call(sys.executable, settings.count, [worker.pid, *settings.nodes])
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return int(probe.getsockname()[1])
+
+
+def on_arqonbus(settings: Settings, **variables: str) -> list[float]:
+    with running(sys.executable, "-m", "arqonbus", "worker", "task_queues:app", **variables) as worker:
+        figures = call(sys.executable, settings.count, [worker.pid, *settings.nodes], **variables)
         worker.terminate()
         worker.wait(TIMEOUT)
         return figures
 
 
 def on_celery(settings: Settings, pool: str, fsyncs: bool) -> list[float]:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
     options = f"--bind 127.0.0.1 --port {port}" + " --appendonly yes --appendfsync always" * fsyncs
     url = f"redis://127.0.0.1:{port}"
     # Celery's own variables would override the application's settings.
@@ -140,7 +149,51 @@ def celery(settings: Settings) -> Iterator[Line]:
     for fsyncs in (False, True):
         for pool in ("prefork", "solo"):
             sides[f"Celery {pool}" + ", fsync" * fsyncs] = partial(on_celery, settings, pool, fsyncs)
-    return compare(settings, sides, {"jobs": "1/s", "CPU per job": "us", "round trip": "ms"})
+    return compare(settings, sides, ROUND_UNITS)
+
+
+@contextmanager
+def postgres() -> Iterator[tuple[str, int]]:
+    """The URL and process id of a new server, which fsyncs each commit."""
+    programs = Path(subprocess.check_output(["pg_config", "--bindir"], text=True).strip())
+    # PostgreSQL refuses to run as root.
+    user = "postgres" if os.geteuid() == 0 else None
+    with tempfile.TemporaryDirectory(dir=HERE) as data:
+        shutil.chown(data, user or os.geteuid())
+        initdb = [programs / "initdb", "--no-sync", "--auth=trust", "--username=bench", data]
+        subprocess.run(initdb, user=user, cwd=data, stdout=subprocess.DEVNULL, check=True)
+        port = free_port()
+        options = f"-h 127.0.0.1 -p {port} --unix_socket_directories= --log_min_messages=panic"
+        with running(str(programs / "postgres"), "-D", data, *options.split(), user=user) as server:
+            while subprocess.call([programs / "pg_isready", "-q", "-h", "127.0.0.1", "-p", str(port)]):
+                assert server.poll() is None, "PostgreSQL has exited"
+            try:
+                yield f"postgresql+psycopg://bench@127.0.0.1:{port}/postgres", server.pid
+            finally:
+                server.send_signal(signal.SIGINT)
+                server.wait(TIMEOUT)
+
+
+def on_dbos(settings: Settings, has_queue: bool) -> list[float]:
+    with postgres() as (url, server):
+        if not has_queue:
+            return call(sys.executable, settings.count, [server], BENCH_POSTGRES_URL=url, BENCH_IN_CALLER="1")
+        with running(sys.executable, "-c", "import task_queues; task_queues.serve()", BENCH_POSTGRES_URL=url) as worker:
+            await_line(worker, b"ready")
+            return call(sys.executable, settings.count, [worker.pid, server], BENCH_POSTGRES_URL=url)
+
+
+def dbos(settings: Settings) -> Iterator[Line]:
+    if not shutil.which("pg_config") or not find_spec("dbos"):
+        sys.exit("the dbos case needs PostgreSQL's pg_config on the PATH, and DBOS: pip install dbos")
+    settings = replace(settings, count=settings.count // STEPS_DIVISOR)
+    sides: dict[str, Callable[[], list[float]]] = {
+        "ArqonBus": partial(on_arqonbus, settings, BENCH_STEPS="default"),
+        "DBOS": partial(on_dbos, settings, has_queue=True),
+        "DBOS, no queue": partial(on_dbos, settings, has_queue=False),
+        "ArqonBus, replay_safe": partial(on_arqonbus, settings, BENCH_STEPS="replay_safe"),
+    }
+    return compare(settings, sides, ROUND_UNITS)
 
 
 def fairness(settings: Settings) -> Iterator[Line]:
@@ -229,5 +282,5 @@ def idle(settings: Settings) -> Iterator[Line]:
 
 
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (wheel, celery, fairness, partitions, idle)}
+    cases = {case.__name__: case for case in (wheel, celery, dbos, fairness, partitions, idle)}
     print(json.dumps(list(cases[sys.argv[1]](Settings(**json.loads(sys.argv[2]))))))

@@ -9,7 +9,7 @@ use tokio::process::Command;
 use super::{BATCH, PythonArgs, text};
 use crate::{local::temporary_directory, scale::table::Line};
 
-pub const CASES: [&str; 4] = ["celery", "fairness", "partitions", "idle"];
+pub const CASES: [&str; 5] = ["celery", "dbos", "fairness", "partitions", "idle"];
 const FILES: [(&str, &str); 2] =
     [("scenarios.py", include_str!("scenarios.py")), ("task_queues.py", include_str!("task_queues.py"))];
 const UNITS: [&str; 7] = ["1/s", "us", "ms", "s", "x", "cores", "MB"];
