@@ -36,7 +36,7 @@ pub(crate) fn has_run(call: &StepRecord) -> bool {
 pub(crate) fn refusal(calls: &[StepRecord]) -> Option<String> {
     let StepRecord { name, replay_safe, .. } = calls.iter().find(|call| call.state() == StepState::Refused)?;
     Some(match replay_safe {
-        true => format!("step `{name}` has reached its max_calls"),
+        true => format!("step `{name}` has reached its max_calls; raise that, or lower `sample`"),
         false => format!("step `{name}` is not replay_safe, and has no recorded result"),
     })
 }

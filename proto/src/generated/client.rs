@@ -514,6 +514,8 @@ pub struct StepRecord {
     pub run_us: u64,
     #[prost(uint32, tag = "18")]
     pub checkpoint_count: u32,
+    #[prost(bytes = "bytes", tag = "24")]
+    pub after: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "19")]
     pub job: u64,
     #[prost(string, tag = "20")]
@@ -535,6 +537,8 @@ pub struct CallSite {
     pub line: u32,
     #[prost(bool, tag = "4")]
     pub is_sequential: bool,
+    #[prost(bool, tag = "5")]
+    pub follows_failure: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepDeclaration {

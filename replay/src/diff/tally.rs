@@ -196,7 +196,9 @@ impl<'a> Tally<'a> {
         let class = self.compare(job, reference, is_live_success).map_err(Error::failed)?;
         self.outage_counts[usize::from(is_live)] += u64::from(is_success && class == Some(Class::BothFailed));
         self.intact_count += u64::from(is_live_success && class != Some(Class::BothFailed));
-        self.outdated_count += usize::from(reference.has_new_data && rerun.is_none() && class == Some(Class::Changed));
+        self.outdated_count += usize::from(
+            reference.has_new_data && rerun.is_none() && matches!(class, Some(Class::Changed | Class::NewlyFailing)),
+        );
         self.count_steps(job, reference, class);
         Ok(())
     }
@@ -310,7 +312,7 @@ impl<'a> Tally<'a> {
         self.warn(self.baseline_mismatch_count, "had no baseline, because it ran on another version than the original");
         self.warn(
             self.outdated_count,
-            "ran steps that the old version did not run again, so differences may come from changed data",
+            "ran steps that the old version did not run again, so differences may come from changed or missing data",
         );
         // If a quarter of the jobs are intact successes of the live version, the earlier ones only have outdated inputs.
         let [earlier, live] = self.outage_counts;

@@ -68,10 +68,12 @@ struct StoredStep {
     via: Via,
 }
 
-/// A call of a recorded step. `id` and `parent` are in hex.
+/// A call of a recorded step. `after`, `id` and `parent` are in hex.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StoredCall {
+    #[serde(default, skip_serializing_if = "is_default")]
+    after: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     arguments: Option<StoredValue>,
     code: String,
@@ -223,6 +225,7 @@ impl StoredCall {
     fn new(call: &StepRecord) -> Option<Self> {
         let value = |value: &Option<Box<wire::Event>>| value.clone().map(|value| StoredValue::new(&(*value).into()));
         (call.state() != StepState::Started).then(|| Self {
+            after: hex::encode(&call.after),
             arguments: value(&call.arguments),
             code: call.code.clone(),
             has_raised: call.state() == StepState::Raised,
@@ -239,6 +242,7 @@ impl StoredCall {
         let id = |text: &str| hex::decode(text).map(Bytes::from).map_err(|_| format!("the id {text:?} is not hex"));
         let value = |value: StoredValue| value.decode().map(|event| Box::new(event.into()));
         Ok(StepRecord {
+            after: id(&self.after)?,
             arguments: self.arguments.map(value).transpose()?,
             code: self.code,
             state: if self.has_raised { StepState::Raised } else { StepState::Returned }.into(),

@@ -19,10 +19,12 @@ fn scope_of(call: &StepRecord) -> Bytes {
     [&call.id[..], &call.occurrence.to_le_bytes()].concat().into()
 }
 
-/// What the new version has done with the steps of a case. The old version must see the same data.
+/// What the new version has done with the steps of a case. The old version must see the same data, so once a step has
+/// run, it reuses only the calls that the new one has.
 #[derive(Default)]
 pub(super) struct NewRun<'a> {
-    ran: HashSet<&'a str>,
+    /// Whether any step has run.
+    has_run: bool,
     /// The scopes of the calls that did not run.
     reused: HashSet<Bytes>,
     /// By the hash of a job's input.
@@ -34,7 +36,7 @@ impl<'a> NewRun<'a> {
         let mut run = Self::default();
         for step in trace.steps.iter().filter(|step| !step.recording.is_empty()) {
             run.calls.insert(step.input_hash(), &step.recording);
-            run.ran.extend(step.recording.iter().filter(|call| has_run(call)).map(|call| call.name.as_str()));
+            run.has_run |= step.recording.iter().any(has_run);
             run.reused.extend(step.recording.iter().filter(|call| !has_run(call)).map(scope_of));
         }
         run
@@ -51,7 +53,7 @@ pub(super) fn recording_for(
     let rule = |call: &StepRecord| plan.step_rules.get(&call.name);
     let mut recording = without(recorded, |call| match new {
         None => rule(call).is_some_and(|rule| rule.must_run()),
-        Some(new) => new.ran.contains(&*call.name) && !new.reused.contains(&scope_of(call)),
+        Some(new) => new.has_run && !new.reused.contains(&scope_of(call)),
     });
     let side = if new.is_some() { Side::Old } else { Side::New };
     for call in &mut recording {
@@ -60,7 +62,7 @@ pub(super) fn recording_for(
         }
     }
     // The same code with the same arguments runs once for both, unless the user knows that it depends on more.
-    if let Some(calls) = new.filter(|new| !new.ran.is_empty()).and_then(|new| new.calls.get(&step.input_hash())) {
+    if let Some(calls) = new.filter(|new| new.has_run).and_then(|new| new.calls.get(&step.input_hash())) {
         let shared = without(calls, |call| rule(call).is_some_and(|rule| rule.options.run == Some(true)));
         replace(&mut recording, shared.iter().filter(|call| has_run(call)));
     }
@@ -82,7 +84,7 @@ fn without(calls: &[StepRecord], must_run: impl Fn(&StepRecord) -> bool) -> Vec<
 
 /// What a worker needs of a call.
 fn reusable(call: &StepRecord) -> StepRecord {
-    let StepRecord { state, source, name, id, occurrence, parent, replay_safe, code, value, is_altered, .. } =
+    let StepRecord { state, source, name, id, occurrence, parent, after, replay_safe, code, value, is_altered, .. } =
         call.clone();
     StepRecord {
         state,
@@ -91,6 +93,7 @@ fn reusable(call: &StepRecord) -> StepRecord {
         id,
         occurrence,
         parent,
+        after,
         replay_safe,
         code,
         value,
@@ -110,11 +113,12 @@ fn replace<'a>(calls: &mut Vec<StepRecord>, fresh: impl Iterator<Item = &'a Step
 /// Runs the job of `step`, and returns its result and its calls. `None` if that version was abandoned.
 ///
 /// A job starts without an allowance for the steps that have a cap, since most jobs need none. If it is refused, it runs
-/// again with one, and reuses the calls that it has made.
+/// again with one for as many calls as were `recorded`, and reuses those that it has made.
 pub(super) async fn run(
     case: &OpenCase<'_>,
     step: &Step,
     (side, operator): (Side, &Operator),
+    recorded: &[StepRecord],
     mut recording: Vec<StepRecord>,
 ) -> Result<Option<(Event, Vec<StepRecord>)>, Error> {
     let plan = &case.runner.plan;
@@ -135,7 +139,7 @@ pub(super) async fn run(
             let count = |calls: &[StepRecord]| calls.iter().filter(|call| call.name == *name).count() as u32;
             let unused = allowance.saturating_sub(count(&ran));
             if calls.iter().any(|call| call.name == *name && call.state() == StepState::Refused) {
-                *allowance = case.purse.take(name, count(&calls), later_run_count).await;
+                *allowance = case.purse.take(name, count(&calls).max(count(recorded)), later_run_count).await;
                 is_granted |= *allowance > 0;
             } else {
                 *allowance = unused;
@@ -195,11 +199,11 @@ mod tests {
 
     #[test]
     fn the_old_version_runs_the_steps_that_the_new_one_has_run_and_shares_their_results() {
-        let recorded = [call("ask", "a", None), call("ask", "b", None), call("read", "r", None)];
+        let recorded = [call("ask", "a", None), call("ask", "b", None), call("renamed", "r", None)];
         let reused = StepRecord { source: StepSource::Recorded.into(), ..call("ask", "a", None) };
         let step = Step { recording: vec![reused, call("ask", "c", None)], ..Step::default() };
         let new = Trace { steps: vec![step.clone()], unjudged: None };
         let recording = recording_for(&Plan::default(), &step, &recorded, Some(&NewRun::of(&new)));
-        assert_eq!(summary(&recording), "a@0 r@0 c@0");
+        assert_eq!(summary(&recording), "a@0 c@0");
     }
 }

@@ -334,9 +334,9 @@ impl Walk<'_> {
     /// Runs the step on a worker. Returns false if it has no result, because no worker may run it.
     async fn run(&self, visit: &mut Visit, operator: Operator) -> Result<bool, Stop> {
         let topic = &visit.step.input.topic;
-        let recording =
-            recording_for(&self.case.runner.plan, &visit.step, self.recorded.recording_of(visit), self.new.as_ref());
-        let run = Box::pin(recordings::run(self.case, &visit.step, (self.side, &operator), recording)).await;
+        let recorded = self.recorded.recording_of(visit);
+        let recording = recording_for(&self.case.runner.plan, &visit.step, recorded, self.new.as_ref());
+        let run = Box::pin(recordings::run(self.case, &visit.step, (self.side, &operator), recorded, recording)).await;
         let Some((result, calls)) = run.map_err(|error| Stop::of(error, topic))? else { return Ok(false) };
         visit.step.recording = calls;
         if let Some(reason) = crate::steps::refusal(&visit.step.recording) {

@@ -881,7 +881,8 @@ class Steps:
         returns_nothing: bool,
         arguments: bytes,
         parent: bytes,
-        site: tuple[str, int, int, bool] | None,
+        after: bytes,
+        site: tuple[str, int, int, bool, bool] | None,
     ) -> Pending[StepCall]: ...
     def checkpoint(self, value: NewEvent) -> Pending[None]: ...
     def restored(self) -> Pending[Event | None]: ...

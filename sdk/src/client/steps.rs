@@ -7,7 +7,7 @@ use super::Client;
 use crate::{
     error::Error,
     event::{Event, NewEvent},
-    jobs::{replayed_members, steps::JobSteps},
+    jobs::{replayed_members, step_list::can_have_steps, steps::JobSteps},
     large_payload,
 };
 
@@ -17,7 +17,7 @@ impl Client {
     /// # Errors
     /// The topic cannot be described.
     pub async fn stores_steps(&self, topic: &str) -> Result<bool, Error> {
-        Ok(self.router().describe_with_retries(topic).await?.format >= Feature::RecordedSteps.format())
+        can_have_steps(self.router(), topic).await
     }
 
     /// Checks that the cluster can store steps, so that a worker need not find out with its first job.

@@ -92,7 +92,7 @@ fn is_interrupted(call: &StepRecord, job: &JobDescription) -> bool {
 }
 
 /// False until the cluster's upgrade is finished. Until then, a node may not know the request for steps.
-pub(super) async fn can_have_steps(router: &Router, topic: &str) -> Result<bool, Error> {
+pub(crate) async fn can_have_steps(router: &Router, topic: &str) -> Result<bool, Error> {
     let format = Feature::RecordedSteps.format();
     let is_known = router.cached_topic(topic).is_some_and(|cached| cached.format >= format);
     Ok(is_known || router.describe_fresh(topic).await?.format >= format)

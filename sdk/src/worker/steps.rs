@@ -138,7 +138,7 @@ impl Steps {
         self.0.failure.get().map(String::as_str)
     }
 
-    /// Resolves once no step with side effects is running. Ending the attempt earlier would repeat it.
+    /// Resolves once no step with side effects, or of a replay, is running. Ending the attempt earlier would repeat it.
     pub(crate) async fn effects_stored(&self) {
         let Some(loaded) = self.0.loaded.get() else { return };
         loop {

@@ -1,7 +1,8 @@
 """The project's functions and constants that a function reaches, and their digest.
 
 The digest errs towards a change, which only makes a replay run a step. It is the same in every process that has the same
-code and constants, whatever the comments, line numbers and file names. Of a library it covers only the names.
+code and constants, whatever the comments, line numbers and file names. Of a library it covers the names, and the
+project's statements that have built its objects.
 """
 
 from __future__ import annotations
@@ -21,12 +22,22 @@ from decimal import Decimal
 from enum import Enum
 from hashlib import sha256
 from pathlib import PurePath
-from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
-from typing import Any
+from types import (
+    BuiltinMethodType,
+    CodeType,
+    FunctionType,
+    GenericAlias,
+    MappingProxyType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+)
+from typing import Any, get_args, get_type_hints
 from uuid import UUID
 
 from ..values import codec
 from ..values.arrays import class_of
+from .definitions import definition_of
 
 SCALARS = (type(None), int, float, complex, str, bytes, range, date, time, timedelta, Decimal, UUID, PurePath)
 """Their `repr` is their value."""
@@ -47,9 +58,15 @@ class Reach:
     def __init__(self, root: Callable[..., Any], opaque: tuple[type, ...] = ()) -> None:
         self._root, self._opaque = root, opaque
         self._package = str(getattr(root, "__module__", "")).partition(".")[0]
+        # By id: the names that an object has in the project's modules.
+        self._globals: dict[int, list[tuple[str, dict[str, Any]]]] = {}
+        for name, module in sorted(sys.modules.copy().items()):
+            if type(module) is ModuleType and self._is_own(name):
+                for key, value in vars(module).copy().items():
+                    self._globals.setdefault(id(value), []).append((key, vars(module)))
 
     def __iter__(self) -> Iterator[tuple[str | bytes, object]]:
-        pending: deque[object] = deque([self._root])
+        pending: deque[object] = deque([self._root, *_annotated_types(self._root)])
         # It holds the values, so that no other gets their id.
         seen: dict[int, tuple[int, object]] = {}
         while pending:
@@ -65,8 +82,21 @@ class Reach:
                     seen[id(value)] = len(seen), value
                 text, parts = ("", []) if issubclass(kind, self._opaque) else self._describe(value)
                 yield text, value
+                for source, used in self._definitions(value):
+                    yield source, None
+                    parts += used
                 pending.append(len(parts))
                 pending.extend(parts)
+
+    def _definitions(self, value: object) -> Iterator[tuple[str, list[Any]]]:
+        """An `App` is left out, since its version always changes."""
+        if not issubclass(type(value), (FunctionType, ModuleType)) and not type(value).__module__.startswith(
+            "arqonbus."
+        ):
+            for name, namespace in self._globals.get(id(value), []):
+                # `()` is one object, whatever its name.
+                if (definition := definition_of(name, namespace))[0] and (type(value) is not tuple or value):
+                    yield definition
 
     def _is_own(self, module: str | None) -> bool:
         """Whether a module is in the package of the root, or is not installed."""
@@ -74,8 +104,9 @@ class Reach:
             return False
         if str(module).partition(".")[0] == self._package:
             return True
-        path = getattr(sys.modules.get(str(module)), "__file__", None)
-        return path is not None and not _is_installed(path)
+        loaded = sys.modules.get(str(module))
+        path = vars(loaded).get("__file__") if type(loaded) is ModuleType else None
+        return isinstance(path, str) and not _is_installed(path)
 
     def _describe(self, value: Any) -> tuple[str | bytes, list[Any]]:
         # `isinstance` would wake a lazy proxy.
@@ -86,14 +117,19 @@ class Reach:
             return "list", list(value)
         if issubclass(kind, (set, frozenset)):
             return "set", sorted(value, key=lambda item: getattr(item, "__qualname__", None) or repr(item))
-        if kind is FunctionType and self._is_own(value.__globals__.get("__name__")):
+        # A function without a module is generated, as from a template.
+        if kind is FunctionType and (
+            "__name__" not in value.__globals__ or self._is_own(value.__globals__["__name__"])
+        ):
             return self._describe_function(value)
         if issubclass(kind, type) and self._is_own(value.__module__):
-            return "class", [*value.__bases__, *_members(value)]
+            return "class", [value.__doc__, *value.__bases__, *_members(value), *_annotated_types(value)]
         if issubclass(kind, (type, ModuleType)):
             return value.__name__, []
         if kind is MethodType:
             return "method", [value.__func__, value.__self__]
+        if kind is BuiltinMethodType:
+            return value.__name__, [value.__self__]
         if kind is functools.partial:
             return "partial", [value.func, value.args, value.keywords]
         if kind is re.Pattern:
@@ -113,13 +149,14 @@ class Reach:
             with suppress(AttributeError):
                 return "record", [kind, codec.fields_of(value)]
         if self._is_own(kind.__module__):
-            return "instance", [kind, dict(attributes)]
+            return "instance", [kind, dict(attributes), _slots(value)]
         if "__wrapped__" in attributes:
-            return "wrapper", [attributes["__wrapped__"]]
+            return "wrapper", [attributes["__wrapped__"], attributes.get("registry")]
         if kind is FunctionType:
             return value.__qualname__, []
         # A library's object may hold a query or a template, but also the state of a connection.
-        texts = {name: it for name, it in attributes.items() if type(it) is str and name.islower() and name[0] != "_"}
+        public = {name: it for name, it in attributes.items() if name.islower() and name[0] != "_"}
+        texts = {name: it for name, it in public.items() if type(it) in (str, FunctionType)}
         return kind.__qualname__, [] if kind.__module__.startswith("arqonbus.") else [texts]
 
     def _describe_function(self, function: FunctionType) -> tuple[str, list[Any]]:
@@ -128,8 +165,9 @@ class Reach:
             with suppress(ValueError):
                 cells[name] = cell.cell_contents
         instructions = list(_instructions(function.__code__))
-        attributes = sorted({str(it.argval) for it in instructions if it.opcode in dis.hasname})
-        lines, parts = [], [function.__defaults__, function.__kwdefaults__]
+        # A text may be the name of an attribute, as in `getattr`.
+        attributes = sorted({it.argval for it in instructions if type(it.argval) is str and it.argval.isidentifier()})
+        lines, parts = [], [function.__defaults__, function.__kwdefaults__, function.__doc__, vars(function)]
         for index, (instruction, after) in enumerate(zip(instructions, [*instructions[1:], None])):
             name, operand = instruction.opname, instruction.argval
             if instruction.opcode in dis.hasconst:
@@ -144,6 +182,11 @@ class Reach:
             elif scope and operand in scope:
                 value = scope[operand]
                 parts += [value, *self._attributes(value, attributes), *_setting(value, after)]
+        if "import_module" in attributes:
+            names = [it.argval for it in instructions if it.opcode in dis.hasconst and type(it.argval) is str]
+            parts += [part for name in names for part in self._imported(name, function, attributes)]
+        if "__subclasses__" in attributes:
+            parts += [type.__subclasses__(part) for part in parts if issubclass(type(part), type)]
         return ";".join(lines), parts
 
     def _attributes(self, module: object, names: list[str]) -> list[Any]:
@@ -168,6 +211,7 @@ class Reach:
         return []
 
 
+@functools.cache
 def _is_installed(path: str) -> bool:
     return path.startswith(STANDARD_LIBRARY) or not {"site-packages", "dist-packages"}.isdisjoint(PurePath(path).parts)
 
@@ -187,6 +231,22 @@ def _setting(owner: object, instruction: dis.Instruction | None) -> list[Any]:
         with suppress(Exception):
             return [getattr(owner, name)]
     return []
+
+
+def _annotated_types(owner: object) -> Iterator[object]:
+    """The classes of a function's arguments and result, or of a class's fields. Their methods may be called."""
+    pending = []
+    with suppress(Exception):
+        pending = list(get_type_hints(owner).values())
+    for hint in pending:
+        pending += get_args(hint)
+        if type(hint) is not GenericAlias and isinstance(hint, type):
+            yield hint
+
+
+def _slots(value: object) -> dict[str, object]:
+    members = (it for kind in type(value).__mro__ for it in vars(kind).values() if type(it) is MemberDescriptorType)
+    return {member.__name__: getattr(value, member.__name__, None) for member in members}
 
 
 def _members(kind: type) -> Iterator[object]:

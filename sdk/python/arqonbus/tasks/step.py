@@ -10,8 +10,9 @@ import sys
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from types import CodeType, FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 from .. import _core
 from ..errors import BusError, Invalid
@@ -19,6 +20,7 @@ from ..runtime.context import RunningStep, running_step
 from ..runtime.dispatcher import outcome
 from ..runtime.locks import cached_property
 from ..runtime.waiting import Wait, blocking, run_blocking
+from ..values import codec
 from ..worker.current_job import current_execution
 from ..worker.invocation import Invocation
 from ..worker.job import Execution, NoJob
@@ -27,14 +29,25 @@ from .reach import digest_of
 from .signature import SORTED_JSON, Signature
 from .task import NAME
 
-Site = tuple[str, int, int, bool]
-"""Where a step is called: the function, a digest of its code, the line in it, and whether that is the task's own flow."""
+Site = tuple[str, int, int, bool, bool]
+"""Where a step is called: the function, a digest of its code, the line in it, whether that is the task's own flow, and
+whether it is handling an exception."""
 
 NAME_SIZE_MAX = 128
 STEP_ATTRIBUTE = "_arqonbus_step"
 TASK_ROOTS = (Invocation.run.__code__, Invocation.run_async.__code__)
 LOOP_CALLBACK = asyncio.Handle._run.__code__
 MUST_RUN = object()
+IMMUTABLE_TYPES = frozenset({str, bytes, int, float, bool, type(None)})
+
+_previous_call = ContextVar("previous_call", default=b"")
+"""The scope of the latest call in this thread or coroutine."""
+
+
+class Begun(NamedTuple):
+    call: _core.StepCall
+    mutable: dict[str, tuple[Any, bytes]]
+    """The arguments that the function could change, each with its JSON."""
 
 
 class Step:
@@ -72,31 +85,31 @@ class Step:
             if (execution := self._execution()) is None:
                 with self._running(None):
                     return self.function(*args, **kwargs)
-            call, value = run_blocking(self._begin(blocking, execution, args, kwargs, sys._getframe(1)))
+            begun, value = run_blocking(self._begin(blocking, execution, args, kwargs, sys._getframe(1)))
             if value is not MUST_RUN:
                 return value
             try:
-                with self._running(call):
+                with self._running(begun.call):
                     value = self.function(*args, **kwargs)
             except Exception as problem:
-                call.end(True, step_failures.encode(problem), "").wait()
+                begun.call.end(True, step_failures.encode(problem), "").wait()
                 raise
-            return run_blocking(self._end(blocking, call, value))
+            return run_blocking(self._end(blocking, begun, value))
 
         async def call_async(*args: Any, **kwargs: Any) -> Any:
             if (execution := self._execution()) is None:
                 with self._running(None):
                     return await self.function(*args, **kwargs)
-            call, value = await self._begin(outcome, execution, args, kwargs, sys._getframe(1))
+            begun, value = await self._begin(outcome, execution, args, kwargs, sys._getframe(1))
             if value is not MUST_RUN:
                 return value
             try:
-                with self._running(call):
+                with self._running(begun.call):
                     value = await self.function(*args, **kwargs)
             except Exception as problem:
-                await outcome(call.end(True, step_failures.encode(problem), ""))
+                await outcome(begun.call.end(True, step_failures.encode(problem), ""))
                 raise
-            return await self._end(outcome, call, value)
+            return await self._end(outcome, begun, value)
 
         wrapper = functools.wraps(self.function)(call_async if inspect.iscoroutinefunction(self.function) else call)
         setattr(wrapper, STEP_ATTRIBUTE, self)
@@ -126,21 +139,25 @@ class Step:
             raise
         finally:
             running_step.reset(scope)
+            if call is not None:
+                _previous_call.set(call.scope)
 
     async def _begin(
         self, wait: Wait, execution: Execution, args: tuple[Any, ...], kwargs: dict[str, Any], caller: FrameType
-    ) -> tuple[_core.StepCall, Any]:
+    ) -> tuple[Begun, Any]:
         """Returns the call, and its result or `MUST_RUN`."""
         signature, outer = self._signature, running_step.get()
-        arguments = signature.encode_exactly(dict(sorted(signature.bind(args, kwargs).items())))
+        bound = dict(sorted(signature.bind(args, kwargs).items()))
+        arguments = signature.encode_exactly(bound)
         site = None
         if not self.replay_safe:
             # The order of a dict may vary between attempts, and is no reason to repeat an effect.
             arguments, site = SORTED_JSON.encode(json.loads(arguments)).encode(), _site_of(caller)
-        parent = outer.call.scope if outer and outer.call else b""
+        scopes = outer.call.scope if outer and outer.call else b"", _previous_call.get()
         call = await wait(
-            execution.steps.call(self.name, self.replay_safe, self._code, signature.is_void, arguments, parent, site)
+            execution.steps.call(self.name, self.replay_safe, self._code, signature.is_void, arguments, *scopes, site)
         )
+        _previous_call.set(call.scope)
         value, failure = MUST_RUN, None
         if (stored := call.stored) and stored[1]:
             failure = step_failures.decode(stored[0])
@@ -149,15 +166,20 @@ class Step:
             with suppress(Invalid):
                 value = signature.decode_result(stored[0])
         if value is MUST_RUN and failure is None:
-            return call, MUST_RUN if await wait(call.start()) else None
+            mutable = {name: (it, _json_of(it)) for name, it in bound.items() if type(it) not in IMMUTABLE_TYPES}
+            return Begun(call, mutable), MUST_RUN if await wait(call.start()) else None
         await wait(call.reuse())
         if failure is not None:
             raise failure
-        return call, value
+        return Begun(call, {}), value
 
-    async def _end(self, wait: Wait, call: _core.StepCall, value: Any) -> Any:
+    async def _end(self, wait: Wait, begun: Begun, value: Any) -> Any:
         """Stores the result, and returns it as a later attempt would get it."""
+        call = begun.call
         try:
+            for name in (name for name, (argument, before) in begun.mutable.items() if _json_of(argument) != before):
+                message = f"the argument `{name}` has changed during the step, which a stored result would not repeat"
+                raise Invalid(f"{message}; change a copy, and return that", "INVALID", field=name)
             result = self._signature.encode_result(value)
             value = self._signature.decode_result(result.as_event("step.results"))
         except (BusError, TypeError, ValueError) as problem:
@@ -167,13 +189,18 @@ class Step:
         return value
 
 
+def _json_of(argument: object) -> bytes:
+    return codec.dumps(argument, form="exact")
+
+
 def _site_of(caller: FrameType) -> Site:
     frame: FrameType | None = caller
     while frame is not None and not any(frame.f_code is root for root in (*TASK_ROOTS, LOOP_CALLBACK)):
         frame = frame.f_back
     is_sequential = frame is not None and frame.f_code is not LOOP_CALLBACK
     code = caller.f_code
-    return code.co_qualname, _checksum(code), caller.f_lineno - code.co_firstlineno, is_sequential
+    line = caller.f_lineno - code.co_firstlineno
+    return code.co_qualname, _checksum(code), line, is_sequential, sys.exception() is not None
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -12,8 +12,8 @@ use crate::{
     process::ProcessLocal,
 };
 
-/// The function, the digest of its code, the line, and whether the call is in the task's own flow.
-type Site = (String, u64, u32, bool);
+/// The fields of [`CallSite`].
+type Site = (String, u64, u32, bool, bool);
 
 /// See [`arqon_sdk::Steps`].
 #[pyclass(frozen, module = "arqonbus._core")]
@@ -36,12 +36,18 @@ impl Steps {
         returns_nothing: bool,
         arguments: &[u8],
         parent: &[u8],
+        after: &[u8],
         site: Option<Site>,
     ) -> PyResult<Pending> {
-        let site = site.map(|(function, code, line, is_sequential)| CallSite { function, code, line, is_sequential });
-        let arguments = arguments.to_vec().into();
-        let spec =
-            CallSpec { name, replay_safe, code, returns_nothing, arguments, parent: parent.to_vec().into(), site };
+        let site = site.map(|(function, code, line, is_sequential, follows_failure)| CallSite {
+            function,
+            code,
+            line,
+            is_sequential,
+            follows_failure,
+        });
+        let [arguments, parent, after] = [arguments, parent, after].map(|bytes| bytes.to_vec().into());
+        let spec = CallSpec { name, replay_safe, code, returns_nothing, arguments, parent, after, site };
         let steps = self.0.get()?.clone();
         Ok(Pending::new(async move { steps.call(spec).await.map(StepCall::new) }))
     }

@@ -9,7 +9,7 @@ FILES = {
     "main.py": """
 import functools, re
 import prompts
-from models import Model
+from models import Model, Request
 
 LIMIT, TAGS = 5, {"a", "b", "c"}
 model = Model("small")
@@ -18,11 +18,23 @@ ask = functools.partial(prompts.render, tone="kind")
 def unrelated():
     return 1
 
-def step(text, top=3):
+shout = "{}!".format
+
+def step(text, request: list[Request], top=3):
     from late import clean
+    request[0].prompt(shout(prompts.QUERY), getattr(prompts, "FOOTER"))
     return [model.call(ask(clean(word))) for word in re.split(" ", text) if word in TAGS][:LIMIT]
 """,
-    "prompts.py": 'TEMPLATE, OTHER = "Dear {}", 1\ndef render(text, tone):\n    return TEMPLATE.format(text)\n',
+    "prompts.py": """
+from sqlalchemy import column, select
+
+TEMPLATE, OTHER = "Dear {}", 1
+FOOTER, AGE = "Regards", 18
+QUERY = select(column("name")).where(column("age") > AGE)
+
+def render(text, tone):
+    return TEMPLATE.format(text)
+""",
     "models.py": """
 class Model:
     TEMPERATURE = 0.1
@@ -30,6 +42,11 @@ class Model:
         self.name = name
     def call(self, text):
         return text.upper()
+
+class Request:
+    "Answer briefly."
+    def prompt(self):
+        return "Why?"
 """,
     "late.py": "def clean(word):\n    return word.strip()\n",
 }
@@ -56,4 +73,12 @@ def test_comments_positions_and_unreached_code_do_not_count(original, tmp_path):
 def test_each_function_and_constant_that_it_reaches_counts(original, tmp_path):
     edits = [("= 5", "= 6"), ("top=3", "top=4"), ("Dear", "Hi"), ('"kind"', '"curt"'), ('"small"', '"large"')]
     edits += [("0.1", "0.2"), ("upper", "lower"), ("strip", "rstrip"), ('"c"}', '"d"}')]
+    edits += [
+        ("{}!", "{}?"),
+        ("> AGE", "< AGE"),
+        ("18", "21"),
+        ("Regards", "Bye"),
+        ("Why", "How"),
+        ("briefly", "fully"),
+    ]
     assert [edit for edit in edits if digest(tmp_path, *edit) == original] == []

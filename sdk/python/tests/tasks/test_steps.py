@@ -7,10 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import count
 
+import httpx
 import numpy as np
+import pydantic
 import pytest
 
 from arqonbus import App, Invalid, JobFailed, NoJob, Retry, current_job
+from arqonbus.tasks import step_failures
 
 TIMEOUT = 60
 
@@ -331,3 +334,119 @@ def test_two_functions_cannot_share_the_name_of_a_step():
 
         @app.step
         def send() -> None: ...
+
+
+def test_a_restored_retry_without_its_earlier_run_repeats_no_effect(app):
+    sent = []
+
+    @app.step
+    def send() -> None:
+        sent.append(1)
+
+    @app.task
+    def notify() -> None:
+        send()
+
+    app.start()
+    with pytest.raises(JobFailed, match="may have run in an earlier run"):
+        notify.options(job_id="arqonbus:restored-retry-0-7").submit().result(TIMEOUT)
+    assert sent == []
+
+
+def test_a_retry_whose_data_leads_to_another_effect_fails_until_it_reuses_the_earlier_data(app, local_bus):
+    amounts, sent, outages = [900, 10], [], [ConnectionError()]
+
+    @app.step(replay_safe=True)
+    def amount() -> int:
+        return amounts.pop(0)
+
+    @app.step
+    def send(text: str) -> None:
+        sent.append(text)
+
+    @app.task
+    def notify() -> None:
+        if amount() > 100:
+            send("large")
+        else:
+            send("small")
+        if outages:
+            raise outages.pop()
+
+    app.start()
+    job = notify.submit()
+    with pytest.raises(JobFailed, match="ConnectionError"):
+        job.result(TIMEOUT)
+    job.retry_pipeline()
+    with pytest.raises(JobFailed, match="another value of `text`.*--rerun-steps none"):
+        job.result(TIMEOUT)
+    job.retry_pipeline(rerun_steps="none")
+    job.result(TIMEOUT)
+    assert sent == ["large"]
+
+
+def test_equal_calls_of_concurrent_branches_keep_their_results_in_another_order(app):
+    ids, sent = count(), []
+
+    @app.step(replay_safe=True)
+    async def read(customer: int) -> int:
+        return customer
+
+    @app.step(replay_safe=True)
+    async def new_id() -> int:
+        return next(ids)
+
+    @app.step
+    async def send(customer: int, id: int) -> None:
+        sent.append((customer, id))
+
+    @app.task
+    async def notify() -> None:
+        first, has_id = current_job().attempt % 2, asyncio.Event()
+
+        async def branch(customer):
+            await read(customer)
+            if customer != first:
+                await has_id.wait()
+            id = await new_id()
+            has_id.set()
+            await send(customer, id)
+
+        await asyncio.gather(branch(0), branch(1))
+        crash_once()
+
+    run(app, notify)
+    assert sorted(sent) == [(0, 1), (1, 0)]
+
+
+def test_a_step_that_changes_its_argument_fails_its_first_job(app):
+    @app.step(replay_safe=True)
+    def ask(messages: list[str]) -> None:
+        messages.append("answer")
+
+    @app.task(retries=1)
+    def chat() -> None:
+        ask(["question"])
+
+    with pytest.raises(JobFailed, match="`messages` has changed"):
+        run(app, chat)
+
+
+def test_a_recorded_failure_keeps_what_a_handler_reads_and_no_credentials():
+    def recorded(problem):
+        event = step_failures.encode(problem).as_event("a.results")
+        assert b"secret" not in event.payload
+        return step_failures.decode(event)
+
+    request = httpx.Request("GET", "http://localhost/", headers={"Authorization": "secret"})
+    problem = httpx.HTTPStatusError("busy", request=request, response=httpx.Response(429, request=request))
+    problem.__cause__ = KeyError("model")
+    group = recorded(ExceptionGroup("both", [problem, OSError(2, "missing")]))
+    status, missing = group.exceptions
+    assert (status.response.status_code, repr(status.__cause__)) == (429, "KeyError('model')")
+    assert (group.message, type(missing), missing.errno) == ("both", FileNotFoundError, 2)
+
+    with pytest.raises(pydantic.ValidationError) as caught:
+        pydantic.TypeAdapter(list[int]).validate_json('[1, "a"]')
+    [error] = recorded(caught.value).errors()
+    assert (error["type"], error["loc"]) == ("int_parsing", (1,))

@@ -45,6 +45,8 @@ pub struct CallSpec {
     pub arguments: Bytes,
     /// The [`StepCall::scope`] of the step that makes the call, if any.
     pub parent: Bytes,
+    /// That of the previous call in its thread or coroutine, if known. It tells equal calls of concurrent branches apart.
+    pub after: Bytes,
     /// Where the call is made, if that is known.
     pub site: Option<CallSite>,
 }
@@ -79,7 +81,7 @@ impl Steps {
     /// [`Error::LeaseLost`], or the job cannot go on.
     #[doc(hidden)]
     pub async fn call(&self, spec: CallSpec) -> Result<StepCall, Error> {
-        let CallSpec { name, replay_safe, code, returns_nothing, arguments, parent, site } = spec;
+        let CallSpec { name, replay_safe, code, returns_nothing, arguments, parent, after, site } = spec;
         if name.is_empty() || name.len() > STEP_NAME_SIZE_MAX {
             return Err(self.fail(format!("the name of a step must have 1 to {STEP_NAME_SIZE_MAX} bytes")));
         }
@@ -95,6 +97,7 @@ impl Steps {
             called_us: self.0.started.elapsed().as_micros() as u64,
             name,
             parent,
+            after,
             replay_safe,
             code,
             site,
@@ -192,11 +195,12 @@ impl StepCall {
             }
             (false, false) => return self.refuse("is not replay_safe, and has no recorded result for this call").await,
         }
-        if !self.with_ledger(Ledger::start_running) {
+        let is_counted = self.is_counted();
+        if !self.with_ledger(|ledger, call| ledger.start_running(call, is_counted)) {
             return Err(Error::LeaseLost);
         }
         self.running_since = Some(Instant::now());
-        if !self.record.replay_safe {
+        if is_counted {
             // This also keeps a worker that has lost its lease from causing the effect.
             self.store(StepState::Started, None).await.map_err(|error| self.fail_of("cannot be stored", error))?;
             self.running_since = Some(Instant::now());
@@ -229,6 +233,11 @@ impl StepCall {
         };
         self.stop_running();
         ended
+    }
+
+    /// Whether each run matters, even one that is interrupted: it has effects, or a replay reports and caps it.
+    fn is_counted(&self) -> bool {
+        !self.record.replay_safe || !self.steps.0.lease.has_effects()
     }
 
     /// Fails unless a step with effects is known not to have finished before.
@@ -274,10 +283,13 @@ impl StepCall {
         let arguments = self.arguments.clone().unwrap_or_default();
         let names = self.with_ledger(|ledger, call| varying_arguments(&arguments, ledger.suspects(call)));
         let varying = if names.is_empty() { "arguments".to_owned() } else { format!("`{}`", names.join("`, `")) };
-        format!(
-            "was called before with another value of {varying}, and would repeat its effect; get such a value from a \
-             step. `arqon job retry --rerun-steps none` reuses all steps, and `--rerun-steps all` runs them again"
-        )
+        let advice = if self.with_ledger(|ledger, call| ledger.suspects(call).any(|it| ledger.is_inherited(it))) {
+            "a retry runs the replay_safe steps again. To finish the job with their earlier results, use `arqon job retry \
+             --rerun-steps none`; to repeat the effects with the new ones, `--rerun-steps all`"
+        } else {
+            "get a value that varies from a replay_safe step. To repeat the effects, use `arqon job retry --rerun-steps all`"
+        };
+        format!("was called before with another value of {varying}, and would repeat its effect; {advice}")
     }
 
     async fn refuse(&mut self, problem: &str) -> Result<bool, Error> {
@@ -316,7 +328,7 @@ impl StepCall {
 
     fn stop_running(&mut self) {
         if self.running_since.take().is_some() {
-            self.with_ledger(Ledger::stop_running);
+            self.with_ledger(|ledger, call| ledger.stop_running(call, self.is_counted()));
             self.steps.0.changed.notify_waiters();
         }
     }

@@ -1,7 +1,7 @@
 //! Loads the steps that an attempt may reuse.
 
 use arqon_proto::{
-    RERUN_STEPS_HEADER, parse_retry_id,
+    JOB_ID_HEADER, RERUN_STEPS_HEADER, RESTORED_ID_PREFIX, parse_retry_id,
     provenance::{REPLAY_RECORDING_HEADER, REPLAY_STEP_HEADER},
     wire::{self, StepRecord, StepRecording, StepSource, StepState},
 };
@@ -62,8 +62,9 @@ impl History {
             Some(Ok(RerunSteps::Safe)) | None => true,
             Some(Err(problem)) => return Err(Error::invalid(RERUN_STEPS_HEADER, problem)),
         };
-        let mut job_id = lease.job.job_id().unwrap_or_default().to_owned();
+        let mut job_id = lease.job.headers.get(JOB_ID_HEADER).cloned().unwrap_or_default();
         let mut seen = vec![(lease.job.partition, lease.job.offset)];
+        let mut last_with_effects = None;
         while let Some((partition, offset)) = parse_retry_id(&job_id).filter(|run| !seen.contains(run)) {
             seen.push((partition, offset));
             let mut steps = read(lease, wire::ReadSteps { partition, offset, ..request_for(lease) }).await?;
@@ -72,10 +73,21 @@ impl History {
             } else if self.checkpoint.is_none() {
                 self.checkpoint = steps.checkpoint;
             }
+            let has_effect = |call: &StepRecord| {
+                !call.replay_safe && call.source() == StepSource::Ran && call.state() != StepState::Raised
+            };
+            if last_with_effects.is_none() && steps.calls.iter().any(has_effect) {
+                last_with_effects = Some(Vec::from_iter(steps.calls.iter().filter(|call| call.replay_safe).cloned()));
+            }
             self.inherited.splice(..0, steps.calls);
             self.has_gap = steps.is_gone;
             job_id = steps.job_id;
         }
+        // The effects were based on these results, so they replace those of a later run that had none.
+        self.inherited
+            .extend(last_with_effects.into_iter().flatten().filter(|call| call.state() == StepState::Returned));
+        // A restore gives this id to a retry whose earlier run is not in the backup.
+        self.has_gap |= job_id.strip_prefix(RESTORED_ID_PREFIX).is_some_and(|id| id.starts_with("retry-"));
         Ok(())
     }
 }

@@ -7,7 +7,10 @@
 //! | started | runs, with the same idempotency key | as if it had not been recorded |
 //! | nothing | runs, unless it may be a [variation](Ledger::suspects) | runs if it is safe; otherwise a similar call stands in |
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    iter,
+};
 
 use arqon_proto::{
     limits::{STEP_COUNT_MAX, STEP_SIZE_TOTAL},
@@ -43,8 +46,23 @@ pub(super) struct Match {
 #[derive(Default)]
 struct Occurrences {
     next: u32,
-    /// Those of calls that have raised. A task that tries a step again so repeats the same call.
+    /// Those that were skipped, and those of calls that have raised. A task that tries a step again so repeats the same call.
     freed: BTreeSet<u32>,
+    /// The recorded ones, by the call that they came after.
+    recorded: HashMap<Bytes, BTreeSet<u32>>,
+}
+
+impl Occurrences {
+    /// The first free one, unless a recorded call came after the same call. That is in the same branch of the task.
+    fn take(&mut self, after: &Bytes) -> u32 {
+        let is_free = |occurrence: &u32| *occurrence >= self.next || self.freed.contains(occurrence);
+        let same_branch = self.recorded.get_mut(after).and_then(|all| iter::from_fn(|| all.pop_first()).find(is_free));
+        let occurrence = same_branch.or(self.freed.first().copied()).unwrap_or(self.next);
+        self.freed.extend(self.next..occurrence);
+        self.freed.remove(&occurrence);
+        self.next = self.next.max(occurrence + 1);
+        occurrence
+    }
 }
 
 #[derive(Default)]
@@ -62,12 +80,13 @@ pub(super) struct Ledger {
     call_count: u32,
     checkpoint_count: u32,
     is_resumed: bool,
+    has_failed_call: bool,
     /// What the job has stored so far.
     stored_count: usize,
     stored_size: usize,
     /// By parent.
     running_counts: HashMap<Bytes, usize>,
-    running_effect_count: usize,
+    awaited_count: usize,
     /// The task has ended, so only the steps that it has left running may call others.
     is_closed: bool,
 }
@@ -89,6 +108,12 @@ impl Ledger {
             }
         }
         let recording = recording.unwrap_or_default();
+        let calls = ledger.known.values().map(|(call, _)| call).chain(&recording.steps);
+        // The limit keeps a damaged record from making `freed` huge.
+        for call in calls.filter(|call| !call.after.is_empty() && (call.occurrence as usize) < STEP_COUNT_MAX) {
+            let recorded = &mut ledger.occurrences.entry(call.id.clone()).or_default().recorded;
+            recorded.entry(call.after.clone()).or_default().insert(call.occurrence);
+        }
         for call in
             recording.steps.into_iter().filter(|it| matches!(it.state(), StepState::Returned | StepState::Raised))
         {
@@ -101,9 +126,8 @@ impl Ledger {
 
     /// Numbers a new call, and gives it the idempotency key that it had before.
     pub(super) fn claim(&mut self, call: &mut StepRecord) {
-        let occurrences = self.occurrences.entry(call.id.clone()).or_default();
-        call.occurrence = occurrences.freed.pop_first().unwrap_or(occurrences.next);
-        occurrences.next = occurrences.next.max(call.occurrence + 1);
+        call.occurrence = self.occurrences.entry(call.id.clone()).or_default().take(&call.after);
+        call.site.iter_mut().for_each(|site| site.follows_failure |= self.has_failed_call);
         call.number = self.call_count;
         self.call_count += 1;
         call.checkpoint_count = self.checkpoint_count;
@@ -115,6 +139,7 @@ impl Ledger {
 
     /// The next call with the same id takes the place of this one, which has not returned.
     pub(super) fn release(&mut self, call: &StepRecord) {
+        self.has_failed_call = true;
         self.occurrences.entry(call.id.clone()).or_default().freed.insert(call.occurrence);
     }
 
@@ -126,7 +151,10 @@ impl Ledger {
 
     /// In a replay: the recorded call whose outcome this one gets.
     pub(super) fn recorded(&mut self, call: &StepRecord) -> Option<Match> {
-        if let Some(record) = self.recorded.get_mut(&call.id).and_then(VecDeque::pop_front) {
+        let take = |left: &mut VecDeque<StepRecord>| {
+            left.remove(left.iter().position(|record| record.occurrence == call.occurrence).unwrap_or(0))
+        };
+        if let Some(record) = self.recorded.get_mut(&call.id).and_then(take) {
             let is_current = !call.replay_safe || (!call.code.is_empty() && call.code == record.code);
             return is_current.then_some(Match { record, source: Some(StepSource::Recorded) });
         }
@@ -152,7 +180,18 @@ impl Ledger {
     pub(super) fn suspects(&self, call: &StepRecord) -> impl Iterator<Item = &StepRecord> {
         let unclaimed = self.unclaimed.get(&kind_of(call)).filter(|_| !self.known.contains_key(&key_of(call)));
         let earlier = unclaimed.into_iter().flatten().map(|key| &self.known[key].0);
-        earlier.filter(|earlier| earlier.id != call.id && !are_other_sites(&earlier.site, &call.site))
+        // A retry reads its data again, so there another branch may be the same effect, unless it reports a failure.
+        earlier.filter(|earlier| {
+            let follows_failure = [&earlier.site, &call.site].into_iter().flatten().any(|site| site.follows_failure);
+            let is_other_effect =
+                are_other_sites(&earlier.site, &call.site) && (follows_failure || !self.is_inherited(earlier));
+            earlier.id != call.id && !is_other_effect
+        })
+    }
+
+    /// Whether a known call is of a run that the job retries.
+    pub(super) fn is_inherited(&self, call: &StepRecord) -> bool {
+        self.known.get(&key_of(call)).is_some_and(|(_, is_inherited)| *is_inherited)
     }
 
     /// Counts a record towards the job's limits.
@@ -169,29 +208,29 @@ impl Ledger {
         (self.stored_size >= STEP_SIZE_TOTAL).then(|| format!("{} MiB of steps", STEP_SIZE_TOTAL >> 20))
     }
 
-    /// Returns false if the call comes too late to run.
-    pub(super) fn start_running(&mut self, call: &StepRecord) -> bool {
+    /// Returns false if the call comes too late to run. The attempt ends only after the calls that are `is_awaited`.
+    pub(super) fn start_running(&mut self, call: &StepRecord, is_awaited: bool) -> bool {
         if self.is_closed && call.parent.is_empty() {
             return false;
         }
         *self.running_counts.entry(call.parent.clone()).or_default() += 1;
-        self.running_effect_count += usize::from(!call.replay_safe);
+        self.awaited_count += usize::from(is_awaited);
         true
     }
 
-    pub(super) fn stop_running(&mut self, call: &StepRecord) {
+    pub(super) fn stop_running(&mut self, call: &StepRecord, is_awaited: bool) {
         self.running_counts.entry(call.parent.clone()).and_modify(|count| *count -= 1);
-        self.running_effect_count -= usize::from(!call.replay_safe);
+        self.awaited_count -= usize::from(is_awaited);
     }
 
     pub(super) fn has_running_sibling(&self, call: &StepRecord) -> bool {
         self.running_counts.get(&call.parent).is_some_and(|count| *count > 0)
     }
 
-    /// Lets the task start no more steps, and returns whether all those with effects have ended.
+    /// Lets the task start no more steps, and returns whether all awaited ones have ended.
     pub(super) fn close(&mut self) -> bool {
         self.is_closed = true;
-        self.running_effect_count == 0
+        self.awaited_count == 0
     }
 
     pub(super) fn next_checkpoint(&mut self) -> u32 {

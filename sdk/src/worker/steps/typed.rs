@@ -79,7 +79,7 @@ impl Steps {
             returns_nothing: size_of::<T>() == 0 && nothing().is_ok(),
             arguments: arguments.to_string().into(),
             parent,
-            site: None,
+            ..CallSpec::default()
         };
         let mut call = self.call(spec).await?;
         let stored = call.stored().and_then(|(value, is_failure)| match is_failure {

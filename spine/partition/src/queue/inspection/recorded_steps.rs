@@ -163,6 +163,7 @@ async fn commands_in(replica: &Replica, entries: Range<u64>) -> Result<Vec<(u64,
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "the test helpers report wire error codes")]
 mod tests {
     use arqon_proto::Session;
     use wire::{ErrorCode, LeaseRef};
