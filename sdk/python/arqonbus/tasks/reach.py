@@ -167,7 +167,8 @@ class Reach:
         instructions = list(_instructions(function.__code__))
         # A text may be the name of an attribute, as in `getattr`.
         attributes = sorted({it.argval for it in instructions if type(it.argval) is str and it.argval.isidentifier()})
-        lines, parts = [], [function.__defaults__, function.__kwdefaults__, function.__doc__, vars(function)]
+        lines = []
+        parts: list[Any] = [function.__defaults__, function.__kwdefaults__, function.__doc__, vars(function)]
         for index, (instruction, after) in enumerate(zip(instructions, [*instructions[1:], None])):
             name, operand = instruction.opname, instruction.argval
             if instruction.opcode in dis.hasconst:
