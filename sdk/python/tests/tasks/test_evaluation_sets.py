@@ -245,7 +245,7 @@ def test_a_damaged_job_is_refused_with_its_line(copy, damage, message):
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ('"version": 1', '"version": 2', "the version is 2"),
+        ('"version": 1', '"version": 3', "the version is 3"),
         ('"not_run"', '"notrun"', "unknown field `notrun`"),
         ('"total.jobs"', '"read.jobs"', "duplicate field `read.jobs`"),
         ('"job_count": 3', '"job_count": 0', "job_count is 0"),
