@@ -11,7 +11,7 @@ use super::{
     handle::JobHandle,
     steps::{JobSteps, read_pages},
 };
-use crate::{error::Error, event::Event, large_payload, transport::router::Router};
+use crate::{error::Error, event::Event, transport::router::Router};
 
 /// The steps of one run of a job. Returned by [`JobHandle::list_steps`].
 #[derive(Clone, Debug, Default)]
@@ -113,7 +113,7 @@ impl JobHandle {
     /// The artifact cannot be read.
     #[doc(hidden)]
     pub async fn resolve_payload(&self, value: Event) -> Result<Event, Error> {
-        Box::pin(large_payload::resolve(self.router.clone(), value)).await
+        (self.results.resolve_payload)(self.router.clone(), value).await
     }
 
     async fn list_of(&self, mut steps: JobSteps) -> Result<StepList, Error> {
