@@ -353,7 +353,8 @@ impl Restore {
             }
         }
         if let Some(((partition, offset), first)) = problems.first_key_value() {
-            let (count, topic) = (problems.len(), &self.manifest.topic);
+            let count = problems.len();
+            let topic = &self.manifest.topic;
             let problem = format!("cannot restore {count} of the jobs in full: {topic}/{partition}/{offset} {first}");
             let effect = "such jobs lose their attached artifacts, or expire if they lack their payload or joined jobs";
             if self.manifest.version >= COMPLETE_VERSION_MIN && !self.options.allow_missing {

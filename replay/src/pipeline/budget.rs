@@ -112,7 +112,8 @@ mod tests {
     #[test]
     fn a_case_waits_for_reserved_calls_and_gets_those_that_were_not_made() {
         let budget = Budget(watch::Sender::new(State { left: [("ask".to_owned(), 5)].into(), holder_count: 0 }));
-        let (first, second) = (budget.purse(), budget.purse());
+        let first = budget.purse();
+        let second = budget.purse();
         assert_eq!(first.take("ask", 2, 1).now_or_never(), Some(2));
         let mut waiting = Box::pin(second.take("ask", 3, 1));
         assert_eq!((&mut waiting).now_or_never(), None);

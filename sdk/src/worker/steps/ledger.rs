@@ -5,7 +5,7 @@
 //! | returned | gives that result | the same, unless it is safe and its code has changed |
 //! | raised | runs, with the same idempotency key | raises that failure, with the same exception |
 //! | started | runs, with the same idempotency key | as if it had not been recorded |
-//! | nothing | runs, unless it may be a [variation](Ledger::suspects) | runs if it is safe; otherwise a similar call stands in |
+//! | nothing | runs, unless it may be a [variation](Ledger::suspects) | runs if it is safe; otherwise reuses a similar call |
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
