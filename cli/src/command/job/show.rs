@@ -4,7 +4,7 @@ use arqon_proto::limits::PAYLOAD_SIZE_MAX;
 
 use arqon_admin::trace::{find_dead_letter, find_retry, is_effect_unknown};
 use arqon_sdk::wire::{ErrorCode, JobDescription, JobProgress, JobState, JobWait, WaitReason};
-use arqon_sdk::{Client, Event, JobHandle, JobOutcome, Outcome, StepList};
+use arqon_sdk::{Client, Event, JobHandle, JobOutcome, Outcome};
 use serde_json::{Value, json};
 
 use super::{EventPosition, JobArgs, escaped, pipeline, progress_document, progress_text, steps};
@@ -70,18 +70,19 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         own => (known.clone(), own),
     };
     let result = outcome.as_ref().and_then(JobOutcome::result);
-    let recorded = job.list_steps(true).await.unwrap_or_else(|error| {
+    let recorded = job.list_steps(true).await.inspect_err(|error| {
         // A token that may only submit jobs sees no steps, and most jobs have none.
         if error.code() != Some(ErrorCode::AuthorizationDenied) {
             eprintln!("arqon: cannot read the job's recorded steps: {error}");
         }
-        StepList::default()
     });
+    let recorded = recorded.ok();
     if args.json {
         let mut document = document(&known, &last, result, &retry);
         document["pipeline"] = json!(followed.as_ref().map(pipeline::document));
-        document["steps"] = recorded.calls.iter().map(steps::document).collect();
-        document["checkpoint"] = json!(recorded.checkpoint.as_ref().map(steps::document));
+        // Null if they cannot be read, since an empty list would say that no step has run.
+        document["steps"] = json!(recorded.as_ref().map(|it| Vec::from_iter(it.calls.iter().map(steps::document))));
+        document["checkpoint"] = json!(recorded.and_then(|it| it.checkpoint).as_ref().map(steps::document));
         return output::json(&document);
     }
     output::line(format_args!("{position}: {}", with_options(state_text(&last, outcome.as_ref()), &known)))?;
@@ -98,7 +99,7 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         output::line(format_args!("why it waits: {}", escaped(&wait.message)))?;
     }
     known.groups.iter().try_for_each(|group| print_group(&known, group, own_result))?;
-    steps::print(&recorded)?;
+    recorded.iter().try_for_each(steps::print)?;
     if let Some(earlier) = known.retry_of.map(run) {
         output::line(format_args!("retry of {earlier}"))?;
     }
