@@ -63,6 +63,7 @@ impl From<wire::TopicDescription> for TopicSettings {
     /// A description has no budget and no schedules. Queue settings at their default are absent.
     fn from(topic: wire::TopicDescription) -> Self {
         let wire::TopicDescription {
+            answer_schema: _,
             topic: name,
             class,
             partitions,
@@ -97,6 +98,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             schemas,
         } = topic;
         let config = wire::TopicConfig {
+            answer_schema: String::new(),
             tenant: String::new(),
             name,
             class,
@@ -279,6 +281,8 @@ impl Schedule {
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::TopicConfig", deny_unknown_fields)]
 struct Config {
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    answer_schema: String,
     #[serde(skip)]
     tenant: String,
     name: String,

@@ -100,4 +100,5 @@ features! {
     20  Verdicts           "The last verdict on each version, which the promotion of a refused one must respect."
     20  RecordedSteps      "The recorded steps and checkpoints of jobs."
     20  ManyReplays        "A tenant may store the replays of several releases of an app with the most queues."
+    20  Questions          "Queues whose jobs are answered instead of leased."
 }

@@ -9,6 +9,7 @@
 //!   lease.rs            the MAC'd lease token of a job
 //!   operator.rs         the records of the operator topic
 //!   outcome.rs          how a job ended, derived from its result
+//!   questions.rs        queues whose jobs are answered instead of leased
 //!   stop.rs             what a stop applies to
 //!   watches.rs          the server's side of `WatchWork`, for one connection to a node or a Shield
 //!   work_request_id.rs  work request ids, by which a leader recognises retries
@@ -23,6 +24,7 @@ pub(crate) mod labels;
 pub(crate) mod lease;
 pub mod operator;
 pub(crate) mod outcome;
+mod questions;
 pub(crate) mod stop;
 #[cfg(feature = "server")]
 pub(crate) mod watches;

@@ -175,6 +175,8 @@ pub const CATCH_UP_COUNT_MAX: usize = 1_000;
 pub const JOB_LOG_SIZE_MAX: usize = 1 << 20;
 /// Log output in one request.
 pub const JOB_LOG_PART_SIZE_MAX: usize = 64 << 10;
+/// The items of a job in one request, in bytes.
+pub const ITEM_PART_SIZE_MAX: usize = 256 << 10;
 /// The message of a progress report. A longer one is shortened.
 pub const PROGRESS_MESSAGE_SIZE_MAX: usize = 1 << 10;
 /// The calls of steps that one job may record, over all its attempts.

@@ -5,6 +5,7 @@ mod artifacts;
 mod jobs;
 pub(crate) mod joins;
 mod pipelines;
+pub(crate) mod questions;
 mod queues;
 pub(crate) mod refusals;
 pub(crate) mod retries;

@@ -2,8 +2,10 @@
 
 pub(crate) mod cancellation;
 pub(crate) mod dead_letters;
+pub(crate) mod events;
 pub(crate) mod handle;
 mod handover;
+pub(crate) mod items;
 pub(crate) mod joined;
 pub(crate) mod listing;
 pub(crate) mod log;

@@ -76,6 +76,7 @@ pub use client::shared::SharedConnections;
 pub use client::{
     Client,
     joins::{FollowUp, Join, JoinWriter},
+    questions::OpenQuestions,
     refusals::Retried,
     retries::FailedJobs,
     schedules::Schedule,
@@ -97,6 +98,7 @@ pub use job_scope::JobScope;
 pub use jobs::{
     cancellation::CancelledPipeline,
     dead_letters::DeadLetters,
+    events::{EventsPosition, JobEvent, JobEventKind, JobEvents},
     handle::{JobHandle, JobOutcome},
     joined::{JoinedOutcome, JoinedOutcomes},
     listing::{JobFilter, JobPage},

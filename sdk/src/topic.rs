@@ -150,6 +150,10 @@ pub fn check_existing_topic(
         let field = option.to_owned();
         Err(Error::from(wire::Error { code: ErrorCode::AlreadyExists.into(), message, field, ..Default::default() }))
     };
+    if wanted.has_questions() && !topic.has_questions() {
+        let message = format!("{} exists, and its jobs are for workers; delete it, or use another name", topic.topic);
+        return Err(Error::server(ErrorCode::AlreadyExists, message));
+    }
     if states_retention && !covers(topic.retention_ms, wanted.retention_ms) {
         return unmet("retention", &time(wanted.retention_ms), &time(topic.retention_ms));
     }

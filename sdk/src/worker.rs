@@ -160,7 +160,12 @@ impl Worker {
             isolation: Arc::new(Isolation::new(router.suspect_slot.clone())),
             idle_limits: Default::default(),
             watched,
-            reports: Arc::new(Destination { router: router.clone(), queue: queue.clone(), runtime: Handle::current() }),
+            reports: Arc::new(Destination {
+                router: router.clone(),
+                queue: queue.clone(),
+                runtime: Handle::current(),
+                withheld_items: std::sync::Once::new(),
+            }),
             labels: Default::default(),
             schemas,
             replays,

@@ -19,6 +19,7 @@ pub(crate) async fn report_refusal(client: &Client, request: Body, rejection: &w
             | Body::ChangeSchedule(_)
             | Body::HandleDeadLetters(_)
             | Body::CancelJob(_)
+            | Body::AnswerJob(_)
             | Body::ChangeBudget(wire::ChangeBudget { change: Some(_), .. })
             | Body::AcknowledgePulses(_)
             | Body::StopOperator(_)

@@ -149,6 +149,7 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         false => (0, String::new()),
     };
     let config = wire::TopicConfig {
+        answer_schema: String::new(),
         class: class.name().to_owned(),
         partitions: document.optional("partitions", positive)?.unwrap_or(0),
         replication: document.optional("replication", positive)?.unwrap_or(0),

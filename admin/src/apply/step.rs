@@ -257,6 +257,7 @@ impl Action {
                 Command::CreateTopic(wire::CreateTopicCommand { config, ..Default::default() })
             }
             Self::AlterTopic(request) => Command::AlterTopic(wire::AlterTopicCommand {
+                answer_schema: String::new(),
                 queue: None,
                 task: None,
                 tenant,

@@ -277,7 +277,7 @@ pub(super) async fn log(call: Call) -> Result<Value, Error> {
     let EventPosition { topic, partition, offset } = call.position()?;
     let cursor = call.number("cursor", 0..=u64::MAX)?.unwrap_or(0);
     let replay_id = call.text("replay");
-    let request = wire::ReadJobLog { topic, partition, offset, cursor, replay_id, wait_ms: 0 };
+    let request = wire::ReadJobLog { topic, partition, offset, cursor, replay_id, ..Default::default() };
     match call.client().request(Body::ReadJobLog(request), Vec::new()).await? {
         (Body::JobLog(page), _) => Ok(to_json(&page)),
         _ => Err(Error::with_code("BAD_DATA", "the node did not respond with the job's log")),

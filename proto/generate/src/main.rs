@@ -76,6 +76,7 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         "report_job",
         "store_steps",
         "read_steps",
+        "answer_job",
         "change_schedule",
         "complete",
         "completed",
@@ -85,6 +86,7 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     // Likewise the rare fields of messages that are numerous, or among the largest frames.
     let rare = [
         "JobStamp.firing",
+        "JobReport.items",
         "StepRecord.arguments",
         "StepRecord.value",
         "TopicDescription.queue",

@@ -44,7 +44,9 @@ impl wire::ConfigureQueue {
     /// Whether it only claims the queue for an app, which submitters and workers may do.
     #[must_use]
     pub fn is_claim(&self) -> bool {
-        self.change.is_none() && self.task.as_ref().is_some_and(|task| task.settings.is_none() && task.cron.is_none())
+        self.change.is_none()
+            && self.answer_schema.is_empty()
+            && self.task.as_ref().is_some_and(|task| task.settings.is_none() && task.cron.is_none())
     }
 }
 
@@ -83,6 +85,7 @@ needs! {
     // The handlers of these three limit a client that may only publish to the jobs of its subject.
     DescribeJob(request) => Need::AnyOfTopic(&request.topic),
     CancelJob(request) => Need::Topic(Verb::Publish, &request.topic),
+    AnswerJob(request) => Need::Topic(Verb::Answer, &request.topic),
     // Keys, errors and logs need `Read` on the topic or its results, and a filter expression on the topic.
     ListJobs(request) => Need::AnyOfTopic(&request.topic),
     ReadJobLog(request) => Need::AnyOfTopic(&request.topic),
@@ -263,6 +266,7 @@ impl<'a> Need<'a> {
             Body::ConsumerSync(request) => request.need(),
             Body::DescribeJob(request) => request.need(),
             Body::CancelJob(request) => request.need(),
+            Body::AnswerJob(request) => request.need(),
             Body::ListJobs(request) => request.need(),
             Body::ReadJobLog(request) => request.need(),
             Body::ReportJob(request) => request.need(),
@@ -302,6 +306,7 @@ impl<'a> Need<'a> {
             | Body::WorkReady(_)
             | Body::OffsetsListed(_)
             | Body::JobDescription(_)
+            | Body::JobAnswered(_)
             | Body::JobList(_)
             | Body::JobLog(_)
             | Body::JobReported(_)
@@ -337,7 +342,7 @@ impl<'a> Need<'a> {
             Self::Inspect(name) => session.allows(Verb::Read, name) || session.allows(Verb::Admin, name),
             Self::Results(_) => !session.is_read_only(),
             Self::AnyOfTopic(topic) => {
-                [Verb::Read, Verb::Publish, Verb::Admin, Verb::Subscribe]
+                [Verb::Read, Verb::Publish, Verb::Admin, Verb::Subscribe, Verb::Answer]
                     .into_iter()
                     .any(|verb| session.allows_some_group(verb, topic))
                     || session.executes_any() && !topic.starts_with(SYSTEM_PREFIX)

@@ -25,6 +25,8 @@ pub const REPLAY_MEMBERS_HEADER: &str = "arqonbus-replay-members";
 pub const REPLAY_RECORDING_HEADER: &str = "arqonbus-replay-recording";
 /// On a result: the jobs and events that its job has submitted or published, as JSON. `{}` says that there are none.
 pub const CALLS_HEADER: &str = "arqonbus-calls";
+/// On a result that is the list of the items that its job has yielded: `STREAM/COUNT`, with the stream's id in hex.
+pub const ITEMS_HEADER: &str = "arqonbus-items";
 /// The capability of an operator that refuses replayed jobs without effects. Pipeline replays use its recorded results.
 pub const REPLAY_UNSAFE_CAPABILITY: &str = "replay-unsafe";
 

@@ -385,6 +385,15 @@ pub struct Progress {
     pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ItemPart {
+    #[prost(fixed64, tag = "1")]
+    pub stream: u64,
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub lines: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobReport {
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
@@ -408,6 +417,8 @@ pub struct JobReport {
     pub time_ms: u64,
     #[prost(uint32, tag = "11")]
     pub delivery: u32,
+    #[prost(message, optional, boxed, tag = "12")]
+    pub items: ::core::option::Option<::prost::alloc::boxed::Box<ItemPart>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArtifactHold {
@@ -1146,6 +1157,8 @@ pub struct TopicConfig {
     pub kafka_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "35")]
     pub message_size_max: u32,
+    #[prost(string, tag = "36")]
+    pub answer_schema: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseClaims {
@@ -1196,7 +1209,7 @@ pub struct Frame {
     pub request_id: u64,
     #[prost(
         oneof = "frame::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 120, 121, 122, 123, 66, 67, 68, 69, 70, 71, 72, 73, 74, 75, 76, 80, 81"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 120, 121, 122, 123, 124, 125, 66, 67, 68, 69, 70, 71, 72, 73, 74, 75, 76, 80, 81"
     )]
     pub body: ::core::option::Option<frame::Body>,
 }
@@ -1322,6 +1335,10 @@ pub mod frame {
         ReadSteps(::prost::alloc::boxed::Box<super::ReadSteps>),
         #[prost(message, tag = "123")]
         StepPage(super::StepPage),
+        #[prost(message, tag = "124")]
+        AnswerJob(::prost::alloc::boxed::Box<super::AnswerJob>),
+        #[prost(message, tag = "125")]
+        JobAnswered(super::JobAnswered),
         #[prost(message, tag = "66")]
         JobLog(super::JobLog),
         #[prost(message, tag = "67")]
@@ -1723,6 +1740,8 @@ pub struct TopicDescription {
     pub restore_hold: bool,
     #[prost(message, optional, tag = "70")]
     pub task: ::core::option::Option<QueueTask>,
+    #[prost(string, tag = "71")]
+    pub answer_schema: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueVersions {
@@ -2150,6 +2169,28 @@ pub struct CancelJob {
     #[prost(uint32, tag = "6")]
     pub recoveries: u32,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnswerJob {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub answer: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "7")]
+    pub recoveries: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobAnswered {
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobDescription {
     #[prost(string, tag = "1")]
@@ -2256,6 +2297,8 @@ pub struct PipelineStep {
     pub marked: bool,
     #[prost(bool, tag = "21")]
     pub unmarked_worker: bool,
+    #[prost(bool, tag = "22")]
+    pub awaits_answer: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelledJobs {
@@ -2405,6 +2448,8 @@ pub struct ResultSummary {
     pub run_us: ::core::option::Option<u64>,
     #[prost(bool, tag = "10")]
     pub handover: bool,
+    #[prost(bytes = "bytes", tag = "11")]
+    pub id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportJob {
@@ -2424,11 +2469,15 @@ pub struct ReportJob {
     pub log: ::prost::alloc::string::String,
     #[prost(uint32, tag = "8")]
     pub log_start: u32,
+    #[prost(message, optional, tag = "9")]
+    pub items: ::core::option::Option<ItemPart>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobReported {
     #[prost(bool, tag = "1")]
     pub log_full: bool,
+    #[prost(bool, tag = "2")]
+    pub items_withheld: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadJobLog {
@@ -2444,6 +2493,8 @@ pub struct ReadJobLog {
     pub wait_ms: u32,
     #[prost(string, tag = "6")]
     pub replay_id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub with_items: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobLog {
@@ -2515,6 +2566,8 @@ pub struct ConfigureQueue {
     pub change: ::core::option::Option<QueueSettingsChange>,
     #[prost(message, optional, tag = "3")]
     pub task: ::core::option::Option<QueueTask>,
+    #[prost(string, tag = "4")]
+    pub answer_schema: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeSchedule {
@@ -3040,6 +3093,7 @@ pub enum WaitReason {
     Quota = 9,
     RetryDelay = 10,
     WorkersBusy = 11,
+    Answer = 12,
 }
 impl WaitReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3060,6 +3114,7 @@ impl WaitReason {
             Self::Quota => "WAIT_REASON_QUOTA",
             Self::RetryDelay => "WAIT_REASON_RETRY_DELAY",
             Self::WorkersBusy => "WAIT_REASON_WORKERS_BUSY",
+            Self::Answer => "WAIT_REASON_ANSWER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3077,6 +3132,7 @@ impl WaitReason {
             "WAIT_REASON_QUOTA" => Some(Self::Quota),
             "WAIT_REASON_RETRY_DELAY" => Some(Self::RetryDelay),
             "WAIT_REASON_WORKERS_BUSY" => Some(Self::WorkersBusy),
+            "WAIT_REASON_ANSWER" => Some(Self::Answer),
             _ => None,
         }
     }

@@ -2524,6 +2524,8 @@ pub struct AlterTopicCommand {
     pub queue: ::core::option::Option<QueueSettingsChange>,
     #[prost(message, optional, tag = "70")]
     pub task: ::core::option::Option<QueueTask>,
+    #[prost(string, tag = "71")]
+    pub answer_schema: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "11")]
     pub local_retention_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "12")]
@@ -10792,6 +10794,8 @@ pub struct OpenJobsRequest {
     pub group: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub offsets: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub wait_ms: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddGroupRequest {

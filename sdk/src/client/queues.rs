@@ -65,7 +65,7 @@ impl Client {
         if change.is_none() && task.is_none() {
             return self.describe_topic(topic).await;
         }
-        let request = wire::ConfigureQueue { topic: topic.into(), change, task };
+        let request = wire::ConfigureQueue { topic: topic.into(), change, task, ..Default::default() };
         let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
             return Err(Error::unexpected(topic));
         };
@@ -203,7 +203,7 @@ impl Client {
     }
 
     /// Sends an idempotent admin request to any node, which forwards it to the leaders.
-    async fn admin_request(&self, topic: &str, request: Body) -> Result<Body, Error> {
+    pub(super) async fn admin_request(&self, topic: &str, request: Body) -> Result<Body, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         if let Some(response) = self.router().check_effects(&request).await? {
             return Ok(response);

@@ -39,7 +39,9 @@ impl Client {
         options: TopicOptions,
         queue: QueueOptions,
     ) -> Result<wire::TopicDescription, Error> {
-        self.create(topic, options, queue, None).await
+        let QueueOptions { exclusive, results_topic } = queue;
+        let results_topic = results_topic.unwrap_or_default();
+        self.create(&options, wire::TopicConfig { exclusive, results_topic, ..options.config(topic) }).await
     }
 
     /// Like [`Client::create_topic`], for an events topic that keeps the last event of each key.
@@ -63,21 +65,17 @@ impl Client {
     ) -> Result<wire::TopicDescription, Error> {
         let CompactedTopicOptions { partitions, replication, retention, retention_size, .. } = options;
         let common = TopicOptions { partitions, replication, retention, retention_size, attempts_max: None };
-        self.create(topic, common, QueueOptions::default(), Some(options.compaction())).await
+        self.create(&common, wire::TopicConfig { compaction: Some(options.compaction()), ..common.config(topic) }).await
     }
 
-    async fn create(
+    pub(super) async fn create(
         &self,
-        topic: &str,
-        options: TopicOptions,
-        queue: QueueOptions,
-        compaction: Option<wire::Compaction>,
+        options: &TopicOptions,
+        config: wire::TopicConfig,
     ) -> Result<wire::TopicDescription, Error> {
+        let wire::TopicConfig { name: ref topic, exclusive, compaction, .. } = config;
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         options.check()?;
-        let exclusive = queue.exclusive;
-        let results_topic = queue.results_topic.unwrap_or_default();
-        let config = wire::TopicConfig { exclusive, results_topic, compaction, ..options.config(topic) };
         let default_retention = TopicOptions::default().retention.filter(|_| compaction.is_none());
         let create = Body::CreateTopic(wire::CreateTopic { config: Some(config.clone()) });
         let what = format!("create topic {topic}");

@@ -205,6 +205,29 @@ impl JobHandle {
         Ok(self.request_job(Body::CancelJob(request), "cancel").await?.cancelled)
     }
 
+    /// Answers this job, which is a question, with JSON text. Returns the token's subject, which the result has as its
+    /// operator id. Needs the permission `answer`.
+    ///
+    /// # Errors
+    /// `ALREADY_EXISTS`, naming who has answered first, or if the question has expired or was cancelled.
+    /// `VALIDATION_ERROR` if the answer does not fit the queue's schema. Otherwise as [`JobHandle::describe`].
+    pub async fn answer(&self, json: impl Into<bytes::Bytes>) -> Result<String, Error> {
+        let (topic_id, recoveries) = self.topic_identity().await?;
+        let request = wire::AnswerJob {
+            topic: self.topic.to_string(),
+            partition: self.partition,
+            offset: self.offset,
+            answer: json.into(),
+            id: uuid::Uuid::now_v7().as_bytes().to_vec().into(),
+            topic_id,
+            recoveries,
+        };
+        match self.router.dispatch(Body::AnswerJob(Box::new(request)), &[]).await? {
+            (Body::JobAnswered(answered), _) => Ok(answered.subject),
+            _ => Err(Error::unexpected(&self.topic)),
+        }
+    }
+
     /// Waits for the job to finish, without a timeout and across reconnects and leader changes. If several groups
     /// process the topic, returns the first result. If the job hands over, returns the outcome of the last step.
     ///
@@ -227,22 +250,31 @@ impl JobHandle {
     /// # Errors
     /// Same as [`JobHandle::result`].
     pub async fn step_result(&self) -> Result<JobOutcome, Error> {
+        match self.stored_result().await? {
+            JobOutcome::Result(result) if result.headers.contains_key(LARGE_PAYLOAD_HEADER) => {
+                Box::pin(self.download(&result)).await
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// The result with its large payload.
+    pub(super) async fn download(&self, result: &Event) -> Result<JobOutcome, Error> {
+        let resolved = self.with_retries(|| self.results.resolve(&self.router, result)).await?;
+        Ok(resolved.map_or(JobOutcome::Gone, JobOutcome::Result))
+    }
+
+    /// Like [`JobHandle::step_result`], but a large payload stays a reference.
+    pub(super) async fn stored_result(&self) -> Result<JobOutcome, Error> {
         // A client may hold a million of these futures, so each step that needs much memory is boxed.
         let waiting = match self.try_wait() {
             Some(wait) => ControlFlow::Continue(wait),
             None => Box::pin(self.begin_wait()).await?,
         };
-        let outcome = match waiting {
-            ControlFlow::Break(outcome) => outcome,
+        match waiting {
+            ControlFlow::Break(outcome) => Ok(outcome),
             // A task that has used up its budget would poll each of its waits in vain, for every 128 that make progress.
-            ControlFlow::Continue(wait) => unconstrained(self.finish_wait(wait)).await?,
-        };
-        match outcome {
-            JobOutcome::Result(result) if result.headers.contains_key(LARGE_PAYLOAD_HEADER) => {
-                let resolved = Box::pin(self.with_retries(|| self.results.resolve(&self.router, &result))).await?;
-                Ok(resolved.map_or(JobOutcome::Gone, JobOutcome::Result))
-            }
-            outcome => Ok(outcome),
+            ControlFlow::Continue(wait) => unconstrained(self.finish_wait(wait)).await,
         }
     }
 

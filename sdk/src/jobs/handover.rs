@@ -69,7 +69,10 @@ impl JobHandle {
     }
 
     /// The latest run of the linked job. If another job is at its offset, it is looked up by its id.
-    async fn linked(&self, JobLink { topic, partition, offset, id }: JobLink<'_>) -> Result<Option<Self>, Error> {
+    pub(super) async fn linked(
+        &self,
+        JobLink { topic, partition, offset, id }: JobLink<'_>,
+    ) -> Result<Option<Self>, Error> {
         let at = |partition, offset| {
             Self::new(self.router.clone(), self.results.clone(), topic.into(), partition, offset, 0)
         };

@@ -7,7 +7,7 @@ use arqon_proto::wire::{self, frame::Body};
 use crate::{error::Error, transport::router::Router};
 
 /// The long-poll time when following a log.
-const FOLLOW_WAIT_MS: u32 = 10_000;
+pub(super) const FOLLOW_WAIT_MS: u32 = 10_000;
 
 /// The reports of all attempts of one job, oldest first. Created by [`crate::JobHandle::log`].
 ///

@@ -72,6 +72,7 @@ impl Router {
             }
             Body::DescribeJob(ref d) => (leader(&d.topic, d.partition), 0, "describe a job of"),
             Body::CancelJob(ref c) => (leader(&c.topic, c.partition), 0, "cancel a job of"),
+            Body::AnswerJob(ref a) => (leader(&a.topic, a.partition), 0, "answer a question of"),
             Body::ListJobs(ref l) => (leader(&l.topic, l.partition), SCAN_WAIT_MS, "list jobs of"),
             Body::ReadJobLog(ref r) => {
                 (leader(&r.topic, r.partition), r.wait_ms.saturating_add(SCAN_WAIT_MS), "read a job's log in")

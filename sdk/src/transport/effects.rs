@@ -14,6 +14,7 @@ use crate::{error::Error, job_scope::JobScope};
 fn effect_of(request: &Body) -> Option<&'static str> {
     match request {
         Body::CancelJob(_) => Some("cancel a job"),
+        Body::AnswerJob(_) => Some("answer a question"),
         Body::CreateTopic(_) => Some("create a topic"),
         Body::PauseQueue(_) | Body::ConfigureQueue(_) => Some("change a queue"),
         Body::HandleDeadLetters(_) => Some("retry or drop dead letters"),
@@ -43,7 +44,9 @@ impl Router {
             Body::CreateTopic(wire::CreateTopic { config: Some(config) }) => {
                 Ok(Some(Body::TopicDescription(self.describe_topic(&config.name).await?)))
             }
-            Body::ConfigureQueue(wire::ConfigureQueue { topic, change: Some(change), task: None }) => {
+            Body::ConfigureQueue(wire::ConfigureQueue { topic, change: Some(change), task: None, answer_schema })
+                if answer_schema.is_empty() =>
+            {
                 let described = self.describe_topic(topic).await?;
                 let settings = described.queue.as_deref().copied().unwrap_or_default();
                 Ok(keeps_settings(change, &settings).then_some(Body::TopicDescription(described)))

@@ -203,6 +203,20 @@ impl Job {
         self.own_reporter().log(text);
     }
 
+    /// Sends an item to the job's readers. See [`Reporter::item`].
+    ///
+    /// # Errors
+    /// As [`Reporter::item`].
+    pub fn item(&self, json: &[u8]) -> Result<(), Error> {
+        self.own_reporter().item(json)
+    }
+
+    /// The result of a job that has yielded items. See [`Reporter::items_result`].
+    #[must_use]
+    pub fn items_result(&self) -> NewEvent {
+        self.own_reporter().items_result()
+    }
+
     /// A handle with [`Job::progress`] and [`Job::log`], for other threads and tasks. Settling the job first sends
     /// what has been reported, waiting up to 3 s.
     #[must_use]

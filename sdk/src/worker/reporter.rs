@@ -1,6 +1,10 @@
-//! The progress and log output of a running job: buffered, and sent to its leader in the background.
+//! The progress, log output and items of a running job: buffered, and sent to its leader in the background.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use arqon_proto::{
     limits::{JOB_LOG_PART_SIZE_MAX, PROGRESS_MESSAGE_SIZE_MAX},
@@ -16,16 +20,16 @@ use super::{
     leases::{Grant, QueueName},
     log::Log,
 };
-use crate::transport::router::Router;
+use crate::{error::Error, event::NewEvent, jobs::items::ItemWriter, transport::router::Router};
 
-/// Minimum time between two requests for one job, except while it is being settled.
+/// Minimum time between two requests for one job, except for items, and while it is being settled.
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
 /// How long settling a job waits for its buffered reports.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reports the progress and writes the log of one attempt of a job, from any thread. Cheap to clone.
+/// Reports the progress, log and items of one attempt of a job, from any thread. Cheap to clone.
 ///
-/// Its methods never block or fail. Reports are dropped once the job is settled or its lease is lost.
+/// Its methods never block. Reports are dropped once the job is settled or its lease is lost.
 #[derive(Clone)]
 pub struct Reporter(Arc<Attempt>);
 
@@ -34,6 +38,19 @@ pub(crate) struct Destination {
     pub(super) router: Arc<Router>,
     pub(super) queue: Arc<QueueName>,
     pub(super) runtime: Handle,
+    pub(super) withheld_items: Once,
+}
+
+impl Destination {
+    fn warn_of_withheld_items(&self) {
+        let topic = &self.queue.topic;
+        self.withheld_items.call_once(|| {
+            tracing::warn!(
+                topic,
+                "readers get a job's items only when it ends, because a policy must see its result first"
+            );
+        });
+    }
 }
 
 struct Attempt {
@@ -46,6 +63,7 @@ struct Attempt {
 #[derive(Default)]
 struct Buffer {
     log: Log,
+    items: ItemWriter,
     /// The latest progress, until the leader has confirmed it.
     progress: Option<wire::Progress>,
     has_sender: bool,
@@ -57,10 +75,25 @@ struct Buffer {
 
 impl Buffer {
     fn is_empty(&self) -> bool {
-        self.log.pending.is_empty() && self.progress.is_none()
+        self.log.pending.is_empty() && self.progress.is_none() && !self.items.has_unsent()
     }
 
-    fn confirm(&mut self, sent: &wire::ReportJob) {
+    /// Whether the next request must not wait for [`SEND_INTERVAL`].
+    fn is_urgent(&self) -> bool {
+        self.flush_deadline.is_some() || self.items.has_unsent()
+    }
+
+    /// Keeps only the items, which the result needs.
+    fn close(&mut self) {
+        self.items.stop_sending();
+        *self = Self { items: std::mem::take(&mut self.items), is_closed: true, ..Default::default() };
+    }
+
+    fn confirm(&mut self, sent: &wire::ReportJob, reported: wire::JobReported) {
+        self.items.confirm(sent.items.as_ref());
+        if reported.items_withheld {
+            self.items.stop_sending();
+        }
         self.log.pending.drain(..sent.log.len());
         self.log.start += sent.log.len();
         self.progress.take_if(|latest| sent.progress.as_ref() == Some(latest));
@@ -95,8 +128,27 @@ impl Reporter {
         self.add(|buffer| buffer.log.write(text));
     }
 
+    /// Sends an item, which is JSON text, to the readers of [`crate::JobHandle::events`]. Complete the job with
+    /// [`Reporter::items_result`], from which they get any items that could not be sent.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the items exceed [`crate::LARGE_PAYLOAD_SIZE_MAX`].
+    pub fn item(&self, json: &[u8]) -> Result<(), Error> {
+        let mut added = Ok(());
+        self.update(|buffer| added = buffer.items.push(json));
+        added
+    }
+
+    /// The job's result: the JSON array of its items. It takes them, so call it once.
+    #[must_use]
+    pub fn items_result(&self) -> NewEvent {
+        let mut items = ItemWriter::default();
+        self.0.buffer.send_modify(|buffer| items = std::mem::take(&mut buffer.items));
+        items.into_result()
+    }
+
     fn add(&self, change: impl FnOnce(&mut Buffer)) {
-        if !self.0.is_over() {
+        if !self.0.is_over() && !self.0.buffer.borrow().is_closed {
             self.update(change);
         }
     }
@@ -106,12 +158,10 @@ impl Reporter {
         let Attempt { destination, buffer, .. } = &*self.0;
         let mut needs_sender = false;
         buffer.send_if_modified(|buffer| {
-            if !buffer.is_closed {
-                change(buffer);
-                needs_sender = !buffer.is_empty() && !std::mem::replace(&mut buffer.has_sender, true);
-            }
-            // No waiter is interested in a fuller buffer.
-            false
+            let was_urgent = buffer.is_urgent();
+            change(buffer);
+            needs_sender = !buffer.is_empty() && !std::mem::replace(&mut buffer.has_sender, true);
+            buffer.is_urgent() != was_urgent
         });
         if needs_sender {
             destination.runtime.spawn(self.0.clone().send());
@@ -145,16 +195,19 @@ impl Attempt {
         let mut changes = self.buffer.subscribe();
         while let Some(request) = self.next_request() {
             match self.destination.router.dispatch(Body::ReportJob(Box::new(request.clone())), &[]).await {
-                Ok(_) => self.buffer.send_modify(|buffer| buffer.confirm(&request)),
+                Ok((Body::JobReported(reported), _)) => {
+                    if reported.items_withheld {
+                        self.destination.warn_of_withheld_items();
+                    }
+                    self.buffer.send_modify(|buffer| buffer.confirm(&request, reported));
+                }
                 Err(error) if error.is_transient() && !self.is_over() => sleep(SEND_INTERVAL).await,
-                Err(error) => {
-                    tracing::debug!(topic = request.topic, %error, "a job's progress and log are not stored");
-                    self.buffer.send_replace(Buffer { is_closed: true, ..Default::default() });
-                    return;
+                refused => {
+                    tracing::debug!(topic = request.topic, error = ?refused.err(), "a job's reports are not stored");
+                    return self.buffer.send_modify(Buffer::close);
                 }
             }
-            let is_flushing = |buffer: &Buffer| buffer.flush_deadline.is_some();
-            let _is_due = timeout(SEND_INTERVAL, changes.wait_for(is_flushing)).await.is_err();
+            let _is_due = timeout(SEND_INTERVAL, changes.wait_for(Buffer::is_urgent)).await.is_err();
         }
     }
 
@@ -177,6 +230,7 @@ impl Attempt {
                 progress: buffer.progress.clone(),
                 log: truncated(&buffer.log.pending, JOB_LOG_PART_SIZE_MAX).to_owned(),
                 log_start: buffer.log.start as u32,
+                items: buffer.items.next_part(),
             });
             false
         });

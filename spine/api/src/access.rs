@@ -12,7 +12,7 @@ use antidote::{Mutex, RwLock};
 use arqon_proto::{Need, Needs, Session, TopicClass, Verb, wire};
 use arqon_spine_cluster::{identity::Identity, routing::Router};
 use arqon_spine_core::{
-    error::{Error, ErrorKind, error},
+    error::{Error, ErrorKind, error, invalid},
     replay_state::{copied_results, replay_spec},
 };
 
@@ -108,6 +108,7 @@ impl WorkerAccess {
     pub(super) fn authorize_worker(&self, session: &Session, request: &impl Needs) -> Result<(), Error> {
         authorize(session, request)?;
         let jobs = self.router.topic(session, request.need().topic())?;
+        jobs.config.require_workers().map_err(|problem| invalid("topic", problem))?;
         let results = &jobs.config.results_topic;
         if self.is_strict && !results.is_empty() && !session.allows(Verb::Publish, results) {
             return Err(denied(&jobs.config.name, results));

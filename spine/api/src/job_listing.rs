@@ -49,6 +49,9 @@ impl JobListingApi {
         if !may_read_output(session, &partition) {
             authorize(session, &Need::Read(&request.topic))?;
         }
+        if request.with_items {
+            authorize(session, &Need::Read(&partition.topic().results_topic))?;
+        }
         partition.read_job_log(&request).await
     }
 

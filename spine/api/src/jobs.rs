@@ -1,4 +1,4 @@
-//! Operations on single jobs: lease, settle, renew, describe and cancel.
+//! Operations on single jobs: lease, settle, renew, describe, cancel and answer.
 
 use arqon_proto::{LARGE_PAYLOAD_LABEL, Need, SCHEMA_LABEL_PREFIX, artifacts_topic_of, check_label, limits};
 use arqon_spine_cluster::routing::Router;
@@ -18,9 +18,12 @@ use std::{
 };
 
 use antidote::Mutex;
-use arqon_proto::{GroupId, Session, wire};
+use arqon_proto::{BatchBuilder, Compression, GroupId, Header, Session, wire};
 
-use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize, pipelines::PipelineReader};
+use super::{
+    Credentials, access::WorkerAccess, approvals::Approvals, authorize, pipelines::PipelineReader,
+    schemas::check_answer,
+};
 
 /// How often a watching worker is admitted again, since its operator may have expired or changed its labels.
 const WATCH_RENEWAL_MS: u32 = 10_000;
@@ -212,10 +215,20 @@ impl JobApi {
     pub async fn report(
         &self,
         credentials: &Credentials,
+        quota: &ClientQuota,
         request: Box<wire::ReportJob>,
     ) -> Result<wire::JobReported, Error> {
         let session = self.access.authorize_settlement(credentials, &*request)?;
-        self.router.partition(&session, &request.topic, request.partition)?.report_job(request).await
+        let partition = self.router.partition(&session, &request.topic, request.partition)?;
+        let Some(items) = &request.items else { return partition.report_job(request).await };
+        // Unlike a log, items have no small limit.
+        let size = items.lines.len() as u32;
+        let empty = BatchBuilder::new().build(Compression::None, None).header;
+        let header = Header { records_size: size, records_size_plain: size, ..empty };
+        let charge = quota.admit(&header, || true, || false)?;
+        let reported = partition.report_job(request).await;
+        quota.settle(Some(charge), &mut reported.clone().map(|_| wire::Produced::default())).await;
+        reported
     }
 
     /// Stores recorded steps. Quotas treat them as a job's output: they are throttled, but never keep it from finishing.
@@ -268,5 +281,15 @@ impl JobApi {
             }
         }
         partition.cancel_job(&request).await
+    }
+
+    pub async fn answer(&self, session: &Session, request: wire::AnswerJob) -> Result<wire::JobAnswered, Error> {
+        authorize(session, &request)?;
+        let expected =
+            ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
+        let partition = self.router.expected_partition(session, &request.topic, expected)?;
+        check_answer(&self.router.topic(session, &request.topic)?.config, &request.answer)?;
+        partition.answer_job(request, &session.subject).await?;
+        Ok(wire::JobAnswered { subject: session.subject.clone() })
     }
 }

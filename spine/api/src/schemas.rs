@@ -28,3 +28,33 @@ pub(crate) fn check_schedule(schemas: Option<&TopicSchemas>, schedule: &wire::Sc
     let checked = schemas.map_or(Ok(()), |schemas| schemas.check(job));
     checked.map_err(|reason| invalid("payload", format!("the job of schedule {} does not fit {reason}", schedule.name)))
 }
+
+/// Compiles the schema of a question's answers, and returns its stored form. An empty one stays empty.
+pub(crate) fn prepare_answer_schema(definition: String) -> Result<String, Error> {
+    let mut schema = answer_schema(definition);
+    if !schema.definition.is_empty() {
+        prepare_schema(&mut schema).map_err(|problem| invalid("answer_schema", problem))?;
+    }
+    Ok(schema.definition)
+}
+
+/// Refuses an answer that does not have the type that its queue asks for.
+pub(crate) fn check_answer(queue: &wire::TopicConfig, answer: &[u8]) -> Result<(), Error> {
+    if !queue.has_questions() {
+        return Err(invalid(
+            "topic",
+            format!("the jobs of {} are no questions; its workers store their results", queue.name),
+        ));
+    }
+    let size_max = limits::PAYLOAD_SIZE_MAX;
+    if answer.len() > size_max {
+        return Err(invalid("answer", format!("the answer has {} bytes, the limit is {size_max}", answer.len())));
+    }
+    let schemas = TopicSchemas::new(vec![answer_schema(queue.answer_schema.clone())]);
+    let checked = schemas.map_or(Ok(()), |it| it.check(CheckedEvent { payload: answer, ..Default::default() }));
+    checked.map_err(|reason| invalid("answer", format!("the answer does not fit its {reason}")))
+}
+
+fn answer_schema(definition: String) -> wire::Schema {
+    wire::Schema { name: "answer_schema".to_owned(), definition }
+}

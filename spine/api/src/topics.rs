@@ -22,7 +22,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, future::OptionFuture, str
 use tokio::time::{sleep, timeout};
 use wire::{metadata_command::Command, trim_request, trim_topic_request};
 
-use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metadata};
+use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metadata, schemas::prepare_answer_schema};
 
 /// How long a change of a topic waits for leaders.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -186,6 +186,7 @@ impl TopicApi {
             None => None,
         };
         let command = wire::AlterTopicCommand {
+            answer_schema: String::new(),
             tenant: tenant.clone(),
             name: name.clone(),
             topic_id: topic.id,
@@ -287,8 +288,16 @@ impl TopicApi {
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         let queue = Some(request.change.unwrap_or_default());
-        let command =
-            wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, task, ..Default::default() };
+        let answer_schema = prepare_answer_schema(request.answer_schema)?;
+        let command = wire::AlterTopicCommand {
+            tenant,
+            name: name.clone(),
+            topic_id,
+            queue,
+            task,
+            answer_schema,
+            ..Default::default()
+        };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         self.router.propagate_metadata().await;
         self.router.current_topic(&session.tenant, &name).map(|topic| self.description(&topic))
@@ -380,6 +389,7 @@ impl TopicApi {
             schemas: topic.schema_list().to_vec(),
             app_versions: None,
             task: topic.task.clone(),
+            answer_schema: config.answer_schema.clone(),
             growth: topic.growth_description().map(Box::new),
             restore_hold: topic.restore_hold,
         }
@@ -398,7 +408,8 @@ impl TopicApi {
     /// # Errors
     /// Any error from the metadata group; UNKNOWN_OUTCOME if the topic was created but is not visible on this node.
     /// A slow leader election is not an error.
-    async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
+    async fn create_topic(&self, mut config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
+        config.answer_schema = prepare_answer_schema(config.answer_schema)?;
         let tenant = config.tenant.clone();
         let name = config.name.clone();
         #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]

@@ -416,6 +416,12 @@ impl MetadataState {
                 return Err(invalid("partitions", "an exclusive queue has one partition"));
             }
         }
+        if config.has_questions() {
+            self.require_feature(Feature::Questions)?;
+            if class != TopicClass::Jobs || config.exclusive {
+                return Err(invalid("answer_schema", "only a jobs topic that is not exclusive can hold questions"));
+            }
+        }
         if config.partitions > limits::PARTITION_COUNT_MAX {
             return Err(invalid(
                 "partitions",

@@ -16,8 +16,8 @@ use super::{
     log::{Compactor, Holds, PolicyGate, Retention, SizeLimits, Uploader, Writer},
     metadata_sync::MetadataSync,
     queue::{
-        DeadLetterMover, Joins, QueueHandle, ScheduleRunner, Scheduler, end_stranded_jobs, expire_jobs, release_joins,
-        replay_progress,
+        DeadLetterMover, Joins, QueueHandle, ScheduleRunner, Scheduler, end_stranded_jobs, expire_jobs, questions,
+        release_joins, replay_progress, watch_questions,
     },
     term::Leading,
 };
@@ -95,6 +95,11 @@ impl LeaderTasks {
             tasks.extend([
                 ("releasing delayed jobs", scheduler().run().boxed()),
                 ("releasing joins", release_joins(replica.clone(), self.joins.clone(), scheduler()).boxed()),
+                ("watching questions", watch_questions(replica.clone(), self.joins.clone()).boxed()),
+                (
+                    "settling answered questions",
+                    questions::settle_answered(replica.clone(), self.queue.clone()).boxed(),
+                ),
                 ("firing schedules", schedules.run().boxed()),
                 ("expiring jobs", expire_jobs(replica.clone(), self.queue.clone()).boxed()),
                 ("forgetting job ids", release_job_ids(replica.clone(), leading.clone()).boxed()),

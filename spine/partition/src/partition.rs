@@ -591,6 +591,11 @@ impl Partition {
         self.parts.queue.cancel_job(request).await
     }
 
+    /// Stores the answer that `subject` has given to a question.
+    pub async fn answer_job(&self, request: wire::AnswerJob, subject: &str) -> Result<(), Error> {
+        crate::queue::questions::answer(self.replica(), &self.parts.queue, request, subject).await
+    }
+
     /// Stores the progress or log output of a running job.
     pub async fn report_job(&self, request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
         // The topic's size limit does not apply: a full queue must not keep its workers from finishing.
@@ -640,9 +645,9 @@ impl Partition {
         crate::jobs::moved_keys::find_unsettled(self.replica(), request).await
     }
 
-    /// Those of these jobs, by original offset, that have not ended.
-    pub async fn open_jobs(&self, offsets: RoaringTreemap) -> Result<RoaringTreemap, Error> {
-        self.parts.queue.open_jobs(offsets).await
+    /// Those of these jobs, by original offset, that have not ended. For `wait_ms`, see [`wire::OpenJobsRequest`].
+    pub async fn open_jobs(&self, offsets: RoaringTreemap, wait_ms: u32) -> Result<RoaringTreemap, Error> {
+        self.parts.queue.open_jobs(offsets, wait_ms).await
     }
 
     /// The latest runs of some jobs, with their results and handovers.

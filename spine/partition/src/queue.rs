@@ -8,6 +8,7 @@
 //!   leases/       acks, renewals and expiry                 inspection/  status, listings and logs
 //!   ending/       cancellation, expiry and dead letters     admin/       pauses, deletions and retried dead letters
 //!   composition/  delays, schedules and joins               telemetry/   metrics and spans
+//!   questions.rs  jobs that a person answers
 //! ```
 //!
 //! # Why a job is never granted twice
@@ -36,6 +37,7 @@ mod handle;
 mod inspection;
 mod leader;
 mod leases;
+pub(super) mod questions;
 mod replays;
 mod requests;
 mod rig;
@@ -52,6 +54,7 @@ pub(super) use self::{
     },
     composition::{
         joins::{Joins, release_joins},
+        question_watch::watch_questions,
         scheduler::Scheduler,
         schedules::{ScheduleRunner, overdue_ms},
     },
@@ -59,7 +62,7 @@ pub(super) use self::{
     dispatch::{limits::Limits, replayed_count},
     ending::{expiry::expire_jobs, stranded::end_stranded_jobs},
     handle::QueueHandle,
-    inspection::{describe::duplicate_of, steps::members_of},
+    inspection::{describe::duplicate_of, recent_reports::RecentReports, steps::members_of},
     replays::{fed::FedJobs, progress as replay_progress},
     rig::{unrecorded_pulse, with_lost_pulse},
 };

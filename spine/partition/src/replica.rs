@@ -29,7 +29,7 @@ use super::{
     deletions::Deletions,
     depths::Depths,
     error::{DISK_RETRY_MS, NEW_LEADER_RETRY_MS, overloaded, unknown_outcome},
-    queue::{FedJobs, WorkingGroups},
+    queue::{FedJobs, RecentReports, WorkingGroups},
     settings::Settings,
 };
 
@@ -73,6 +73,7 @@ pub(crate) struct Replica {
     /// On the leader, by replay number: the unmet needs of the job at which it waits.
     pub replay_waits: watch::Sender<BTreeMap<u64, Arc<str>>>,
     pub fed_jobs: FedJobs,
+    pub recent_reports: RecentReports,
     pub working_groups: WorkingGroups,
 }
 
@@ -120,6 +121,7 @@ impl Replica {
             canary_counters: CanaryCounters::default(),
             replay_waits: watch::Sender::new(BTreeMap::new()),
             fed_jobs: FedJobs::default(),
+            recent_reports: RecentReports::default(),
             working_groups: WorkingGroups::default(),
         }
     }

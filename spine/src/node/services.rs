@@ -156,6 +156,7 @@ impl RoutingServices for NodeServices {
         topic_id: Bytes,
         partition: u32,
         offsets: &RoaringTreemap,
+        wait_ms: u32,
     ) -> BoxFuture<'static, Result<RoaringTreemap, Error>> {
         let router = self.router.clone();
         let offsets = to_bytes(offsets);
@@ -170,7 +171,7 @@ impl RoutingServices for NodeServices {
             }
             let topic = router.current_topic(&tenant, &topic)?;
             let placement = placement(&topic, partition)?;
-            let request = wire::OpenJobsRequest { group: placement.group, offsets };
+            let request = wire::OpenJobsRequest { group: placement.group, offsets, wait_ms };
             let open = router.call_at_leader::<OpenJobs>(placement, &request).await?;
             to_offsets(&open, "open jobs").map_err(|cause| error(ErrorKind::Internal, cause))
         })
@@ -292,6 +293,11 @@ impl MetadataServices for NodeServices {
     fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32> {
         let published = self.router.upgrade()?.metadata.published();
         published.state.topic(tenant, topic).map(|topic| topic.partitions.len() as u32)
+    }
+
+    fn has_questions(&self, tenant: &str, topic: &str) -> bool {
+        let published = self.router.upgrade().map(|router| router.metadata.published());
+        published.is_some_and(|it| it.state.topic(tenant, topic).is_some_and(|topic| topic.config.has_questions()))
     }
 
     fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {

@@ -129,7 +129,7 @@ pub struct Queue {
     /// The offset after the highest job that was granted out of order.
     any_order_end: u64,
     unmarked_end: u64,
-    /// The latest report of each outstanding job that has one, without its log.
+    /// The latest report of each outstanding job that has one, without its log and items.
     reports: BTreeMap<u64, JobReport>,
 }
 
@@ -593,7 +593,7 @@ impl Queues {
             Some(earlier) if report.progress.is_none() => (earlier.progress, earlier.time_ms),
             _ => (report.progress, report.time_ms),
         };
-        queue.reports.insert(report.offset, JobReport { log: String::new(), progress, time_ms, ..report });
+        queue.reports.insert(report.offset, JobReport { log: String::new(), items: None, progress, time_ms, ..report });
     }
 
     /// Grants from before format 18 do not say whether their workers mark steps.

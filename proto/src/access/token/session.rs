@@ -14,6 +14,8 @@ pub enum Verb {
     Subscribe,
     /// Act as an operator of a type.
     Execute,
+    /// Answer the questions of a queue.
+    Answer,
     /// Create and delete topics.
     Admin,
     /// Act as a gateway for other clients; see [`Session::is_shield`].
@@ -29,13 +31,14 @@ impl Verb {
             Self::Read => "read",
             Self::Subscribe => "subscribe",
             Self::Execute => "execute",
+            Self::Answer => "answer",
             Self::Admin => "admin",
             Self::Shield => "shield",
         }
     }
 
     fn from_name(name: &str) -> Option<Self> {
-        [Self::Publish, Self::Read, Self::Subscribe, Self::Execute, Self::Admin, Self::Shield]
+        [Self::Publish, Self::Read, Self::Subscribe, Self::Execute, Self::Answer, Self::Admin, Self::Shield]
             .into_iter()
             .find(|verb| verb.name() == name)
     }

@@ -48,6 +48,7 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("ChangeSchedule", Ordinary, &["/name"]),
     ("HandleDeadLetters", Ordinary, &["/topic"]),
     ("CancelJob", Cancel, &["/topic", "/partition", "/offset"]),
+    ("AnswerJob", Cancel, &["/topic", "/partition", "/offset"]),
     ("ChangeBudget", Ordinary, &["/topic"]),
     ("AcknowledgePulses", Ordinary, &["/topic"]),
     ("StopOperator", Stop, &["/stop/operator_type"]),
@@ -173,6 +174,10 @@ impl Classifier {
             Body::ConfigureQueue(request) => self.of_message("ConfigureQueue", &|| request.encode_to_vec()),
             Body::ChangeSchedule(request) => self.of_message("ChangeSchedule", &|| request.encode_to_vec()),
             Body::CancelJob(request) => self.of_message("CancelJob", &|| request.encode_to_vec()),
+            Body::AnswerJob(request) => {
+                let without_answer = wire::AnswerJob { answer: Default::default(), ..(**request).clone() };
+                self.of_message("AnswerJob", &|| without_answer.encode_to_vec())
+            }
             Body::ChangeBudget(request) if request.change.is_some() => {
                 self.of_message("ChangeBudget", &|| request.encode_to_vec())
             }

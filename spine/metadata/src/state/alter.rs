@@ -295,6 +295,13 @@ fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Resu
     if let Some(change) = &command.kafka_settings {
         kafka::change_settings(&mut config, change)?;
     }
+    if !command.answer_schema.is_empty() {
+        if !config.has_questions() {
+            let problem = format!("the jobs of {} are for workers; give the question another name", config.name);
+            return Err(invalid("answer_schema", problem));
+        }
+        config.answer_schema.clone_from(&command.answer_schema);
+    }
     if let Some(attempts_max) = command.attempts_max {
         if config.class != TopicClass::Jobs.name() {
             return Err(invalid("attempts_max", "this setting only applies to jobs topics"));

@@ -259,6 +259,7 @@ impl Search<'_> {
                 error: abridged(error),
                 run_us: stamps.stamps[(offset - batch.header.base_offset.0) as usize].run_us,
                 handover: link.is_some(),
+                id: self.request.worker_group.as_ref().map(|_| record.id.to_vec().into()).unwrap_or_default(),
             };
             results.push((result, ResultLink { job: self.job_of(&stamp), link: link.unwrap_or_default() }));
         }

@@ -10,7 +10,11 @@ use arqon_spine_core::replay_state::{has_ended, replay_spec};
 use tokio::time::Instant;
 
 use crate::jobs::{artifacts::ArtifactRetention, join_holds::JoinHolds, pipeline_holds::PipelineHolds};
-use crate::{Replica, queue::open_dead_letters, replay::Replay};
+use crate::{
+    Replica,
+    queue::{open_dead_letters, questions},
+    replay::Replay,
+};
 
 /// How long after its end a replay holds the results and inputs that its comparison reads.
 const COMPARISON_PERIOD_MS: u64 = 60 * 60 * 1000;
@@ -37,6 +41,8 @@ pub(super) enum HoldKind {
     Edge,
     /// Scheduled jobs, and withdrawn jobs whose result has not been written yet.
     Scheduled,
+    /// Open questions.
+    Questions,
     /// Artifacts that jobs or results reference, or may still reference.
     Artifacts,
     /// Jobs in a partition that has no queue group yet (*unworked*, as in `--unworked-jobs`). Trims can drop them,
@@ -52,6 +58,7 @@ impl HoldKind {
             Self::Queue => "queue",
             Self::Edge => "edge",
             Self::Scheduled => "scheduled",
+            Self::Questions => "questions",
             Self::Artifacts => "artifacts",
             Self::Unworked => "unworked",
             Self::DeadLetters => "dead-letters",
@@ -69,6 +76,7 @@ impl std::fmt::Display for Hold {
                 write!(f, "circuit edge {:?}, which has processed events up to offset {}", self.name, self.floor)
             }
             HoldKind::Scheduled => write!(f, "scheduled jobs starting at offset {}", self.floor),
+            HoldKind::Questions => write!(f, "open questions starting at offset {}", self.floor),
             HoldKind::Artifacts => {
                 write!(
                     f,
@@ -97,6 +105,7 @@ impl Hold {
                 )
             }
             HoldKind::Scheduled => format!("scheduled jobs fill most of {topic}; raise its size limit"),
+            HoldKind::Questions => format!("answer or cancel those that `arqon job list {topic} --state open` shows"),
             HoldKind::Artifacts => format!(
                 "artifacts are kept for a day after upload, and for as long as jobs or results reference them; \
                  shorten the retention of {}, or raise the size limit of {topic}",
@@ -209,7 +218,10 @@ impl Holds {
             all_holds.extend(first.map(|floor| Hold { kind: HoldKind::DeadLetters, name: String::new(), floor }));
         }
         let settings = self.replica.settings();
-        if has_no_groups
+        if self.replica.topic.has_questions() {
+            let first = questions::open(&self.replica).min().map(Offset);
+            all_holds.extend(first.map(|floor| Hold { kind: HoldKind::Questions, name: String::new(), floor }));
+        } else if has_no_groups
             && self.replica.class == TopicClass::Jobs
             && settings.keeps_unworked
             && (settings.retention_bytes > 0 || settings.strict_retention)

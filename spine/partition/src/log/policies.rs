@@ -1,13 +1,13 @@
 //! Policy evaluation for writes to this partition, followed by the check of the topic's schemas.
 //!
 //! Batches are evaluated concurrently while they wait in the submission queue, and are still proposed in order.
-//! Records that the broker writes about jobs and policies are exempt, except for retried jobs.
+//! Records that the broker writes about jobs and policies are exempt, except for retried jobs and answers.
 
 use std::sync::Arc;
 
 use arqon_proto::{
     Batch, BatchVerdict, TopicClass, chain_fingerprint, evaluate_chain, limits,
-    wire::{PolicyState, Produce, Verdicts},
+    wire::{Outcome, PolicyState, Produce, Verdicts},
 };
 use arqon_spine_core::{
     bound_policies::BoundPolicies,
@@ -62,7 +62,8 @@ impl PolicyGate {
     /// Starts evaluating the topic's policies and schemas on the batch of `request`, if it has any.
     pub(super) fn start(&self, batch: &Batch, author: Author, request: &Produce) -> Option<Evaluation> {
         let replica = &self.replica;
-        if author == Author::Broker && replica.class != TopicClass::Jobs {
+        let is_answer = request.outcomes().any(|outcome| outcome == Outcome::Succeeded);
+        if author == Author::Broker && replica.class != TopicClass::Jobs && !is_answer {
             return None;
         }
         let policies = self.policies_to_enforce(batch, &request.judged_by);

@@ -430,7 +430,8 @@ impl Retention {
 
     /// Whether this is a jobs partition that has no queue group yet.
     fn has_no_groups(&self) -> bool {
-        self.replica.class == TopicClass::Jobs && self.replica.machine.lock().state.queues().next().is_none()
+        let is_for_workers = self.replica.class == TopicClass::Jobs && !self.replica.topic.has_questions();
+        is_for_workers && self.replica.machine.lock().state.queues().next().is_none()
     }
 
     fn count_dropped(&self, count: u64) {

@@ -33,6 +33,7 @@ use super::{
         ends,
         explain::WaitingJob,
         job_log, recorded_steps,
+        reports::withhold_items,
         step_writes::StepWrite,
         steps,
     },
@@ -215,7 +216,13 @@ impl QueueHandle {
 
     /// See [`wire::FindStepsRequest`].
     pub(crate) async fn find_steps(&self, request: &wire::FindStepsRequest) -> Result<wire::FoundSteps, Error> {
-        steps::find_steps(&self.replica, &self.holds, request).await
+        let mut found = steps::find_steps(&self.replica, &self.holds, request).await?;
+        for step in found.steps.iter_mut().filter_map(|found| found.step.as_mut()) {
+            let offset = self.replica.machine.lock().state.jobs().current_offset(step.offset);
+            let is_question = self.replica.topic.has_questions() && step.state() == JobState::Waiting;
+            step.awaits_answer = is_question || self.joins.awaits_answer(offset);
+        }
+        Ok(found)
     }
 
     /// The workers and running jobs of the version that `promotion` promotes, and of the others.
@@ -236,7 +243,7 @@ impl QueueHandle {
         self.require_queue()?;
         self.replica.confirm_leader().await?;
         let (reply, response) = oneshot::channel();
-        self.send(Request::ObserveApp(Box::new(queue), reply))?;
+        self.send(Request::ObserveApp(Box::new(queue), self.joins.awaiting_answers(), reply))?;
         response.await.map_err(|_| self.replica.not_leader())
     }
 
@@ -454,6 +461,9 @@ impl QueueHandle {
                 );
             }
             JobState::Scheduled => job.wait = wait(WaitReason::Delay, "it is not due yet".to_owned()),
+            JobState::Waiting if self.replica.topic.has_questions() => {
+                job.wait = wait(WaitReason::Answer, "it is a question that has no answer yet".to_owned());
+            }
             JobState::Waiting | JobState::Retrying => {
                 let record = read_record(&self.replica, offset).await.ok();
                 let key = record.as_ref().and_then(|record| key_hash(&record.key));
@@ -485,17 +495,18 @@ impl QueueHandle {
     ///
     /// # Errors
     /// LEASE_LOST; otherwise as [`Self::ack`].
-    pub(crate) async fn report(&self, request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
+    pub(crate) async fn report(&self, mut request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
         self.require_queue()?;
         let size = request.log.len();
         let size_max = limits::JOB_LOG_PART_SIZE_MAX;
         if size > size_max {
             return Err(invalid("log", format_args!("log has {size} bytes, the limit for one request is {size_max}")));
         }
+        let items_withheld = withhold_items(&self.replica, &mut request)?;
         let first = self.original_offset(&request.group, request.lease.unwrap_or_default().offset).await?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Report(request, first, reply))?;
-        self.outcome(response).await
+        Ok(wire::JobReported { items_withheld, ..self.outcome(response).await? })
     }
 
     /// Where the job that `group` has leased at `offset` was published.
@@ -534,7 +545,10 @@ impl QueueHandle {
     /// As [`Self::describe_job`].
     pub(crate) async fn read_log(&self, request: &wire::ReadJobLog) -> Result<wire::JobLog, Error> {
         self.require_queue()?;
-        let offset = describe(&self.replica, request.offset).await?.offset;
+        let offset = match self.replica.recent_reports.is_followed(request.offset) {
+            true => request.offset,
+            false => describe(&self.replica, request.offset).await?.offset,
+        };
         job_log::read(&self.replica, &wire::ReadJobLog { offset, ..request.clone() }).await
     }
 
@@ -551,7 +565,7 @@ impl QueueHandle {
     ///
     /// # Errors
     /// NOT_LEADER.
-    pub(crate) async fn open_jobs(&self, mut offsets: RoaringTreemap) -> Result<RoaringTreemap, Error> {
+    pub(crate) async fn open_jobs(&self, mut offsets: RoaringTreemap, wait_ms: u32) -> Result<RoaringTreemap, Error> {
         self.replica.require_leader()?;
         let end = || self.replica.group.readable().borrow().next_offset.0;
         if offsets.max().is_some_and(|last| last >= end()) {
@@ -559,7 +573,10 @@ impl QueueHandle {
             self.replica.confirm_leader().await?;
         }
         offsets.remove_range(if self.replica.class == TopicClass::Jobs { end() } else { 0 }..);
-        Ok(ends::open_jobs(&self.replica, offsets).await)
+        match wait_ms {
+            0 => Ok(ends::open_jobs(&self.replica, offsets).await),
+            _ => ends::await_settlement(&self.replica, offsets, Duration::from_millis(wait_ms.into())).await,
+        }
     }
 
     /// Creates the queue of a worker group, and returns whether it is new. It skips the jobs that have ended, unless
@@ -570,6 +587,7 @@ impl QueueHandle {
     pub(crate) async fn add_group(&self, group: &str, all_jobs: bool, is_named: bool) -> Result<bool, Error> {
         self.require_queue()?;
         let replica = &*self.replica;
+        replica.topic.require_workers().map_err(|problem| invalid("topic", problem))?;
         let has_had_groups = replica.machine.lock().state.has_had_groups();
         let existed = replica.machine.lock().state.queue(group).is_some();
         let is_named = is_named && replica.guards_new_groups();

@@ -220,7 +220,7 @@ impl<'a> QueueLeader<'a> {
                 let running = Some(self.runs.running(&promotion));
                 let _ = reply.send(wire::CanaryObservation { pools, running, finished: None });
             }
-            Request::ObserveApp(queue, reply) => _ = reply.send(self.observe_app(&queue)),
+            Request::ObserveApp(queue, ignored, reply) => _ = reply.send(self.observe_app(&queue, &ignored)),
             Request::FindStranded(reply) => drop(reply.send(self.stranded_jobs())),
             Request::Rig(request, reply) => {
                 if let Some(rig) = &mut self.rig {
@@ -271,6 +271,7 @@ impl<'a> QueueLeader<'a> {
         let unknown = unknown_outcome("another leader took over");
         self.cancellations.fail_all(&unknown);
         self.reports.fail_all(&unknown);
+        self.replica.recent_reports.clear();
         self.step_writes.fail_all(&unknown);
         self.rig.iter_mut().for_each(|rig| rig.fail_all(&unknown));
         self.granter.reject_workers(&error);

@@ -224,8 +224,8 @@ pub(crate) enum Request {
     Rig(Box<RigRequest>, RigReply),
     /// Answered with the workers and running jobs of both versions. Dropped when this replica does not lead.
     ObserveCanary(Box<wire::Promotion>, oneshot::Sender<wire::CanaryObservation>),
-    /// Answered with the jobs of an app's version. Dropped when this replica does not lead.
-    ObserveApp(Box<wire::Promotion>, oneshot::Sender<wire::AppObservation>),
+    /// Answered with the jobs of an app's version, except for these. Dropped when this replica does not lead.
+    ObserveApp(Box<wire::Promotion>, roaring::RoaringTreemap, oneshot::Sender<wire::AppObservation>),
     /// Answered with the jobs that no app version can run. Dropped when this replica does not lead.
     FindStranded(oneshot::Sender<Vec<(String, roaring::RoaringTreemap)>>),
     /// Answered with the worker's leases that were cancelled. Dropped when this replica does not lead.

@@ -14,6 +14,9 @@ pub trait MetadataServices {
     /// Partitions of a topic, when it exists.
     fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32>;
 
+    /// Whether a topic exists and is a queue of questions.
+    fn has_questions(&self, tenant: &str, topic: &str) -> bool;
+
     /// Checks that the job in a lease token can still get a result. Its topic may have been deleted or re-created.
     ///
     /// # Errors

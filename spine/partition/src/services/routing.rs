@@ -47,6 +47,7 @@ pub trait RoutingServices {
     ) -> BoxFuture<'static, Result<Derived, Error>>;
 
     /// Those of `offsets` whose jobs have not ended, in a partition that any node may lead. A deleted topic has none.
+    /// For `wait_ms`, see [`wire::OpenJobsRequest`].
     fn open_jobs(
         &self,
         tenant: String,
@@ -54,6 +55,7 @@ pub trait RoutingServices {
         topic_id: Bytes,
         partition: u32,
         offsets: &RoaringTreemap,
+        wait_ms: u32,
     ) -> BoxFuture<'static, Result<RoaringTreemap, Error>>;
 
     /// Searches a jobs partition, which any node may lead, for the unsettled jobs of keys that have left it.

@@ -161,13 +161,14 @@ impl RoutingServices for Shared {
         _topic_id: bytes::Bytes,
         _partition: u32,
         offsets: &roaring::RoaringTreemap,
+        wait_ms: u32,
     ) -> BoxFuture<'static, Result<roaring::RoaringTreemap, Error>> {
         // During a restart, the topic has no replicas.
         let replicas = self.partitions.lock().unwrap().get(&topic).cloned().unwrap_or_default();
         let offsets = offsets.clone();
         Box::pin(async move {
             let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
-            leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.open_jobs(offsets).await
+            leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.open_jobs(offsets, wait_ms).await
         })
     }
 
@@ -284,6 +285,10 @@ impl MetadataServices for Shared {
 
     fn partition_count(&self, _tenant: &str, topic: &str) -> Option<u32> {
         self.partitions.lock().unwrap().contains_key(topic).then_some(1)
+    }
+
+    fn has_questions(&self, _tenant: &str, _topic: &str) -> bool {
+        false
     }
 
     fn check_claims(&self, _claims: &wire::LeaseClaims) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! Maps each request frame that needs no flow control to its operation in `arqon_spine_api`.
 //!
-//! `Produce`, `Complete`, `Fetch`, `Work`, `WatchWork`, `StoreSteps` and `DescribeTopic` are handled in `requests.rs`.
+//! `Produce`, `Complete`, `Fetch`, `Work`, `WatchWork`, `StoreSteps`, `ReportJob` and `DescribeTopic` are handled in `requests.rs`.
 
 use arqon_proto::{Need, wire};
 use arqon_spine_api::{Api, Credentials, WorkerConnection, authorize};
@@ -28,10 +28,10 @@ async fn dispatch_rare(api: &Api, credentials: &Credentials, request: Body) -> R
         Body::ListOffsets(request) => api.records.list_offsets(session, request).await.map(Body::OffsetsListed),
         Body::DescribeJob(request) => api.jobs.describe(session, request).await.map(Body::JobDescription),
         Body::CancelJob(request) => api.jobs.cancel(session, request).await.map(Body::JobDescription),
+        Body::AnswerJob(request) => Box::pin(api.jobs.answer(session, *request)).await.map(Body::JobAnswered),
         Body::ListJobs(request) => Box::pin(api.job_listing.list(session, *request)).await.map(Body::JobList),
         Body::ReadJobLog(request) => api.job_listing.read_log(session, request).await.map(Body::JobLog),
         Body::ReadSteps(request) => Box::pin(api.job_listing.read_steps(session, *request)).await.map(Body::StepPage),
-        Body::ReportJob(request) => api.jobs.report(credentials, request).await.map(Body::JobReported),
         Body::ConfigureQueue(request) => api.topics.configure_queue(session, request).await.map(Body::TopicDescription),
         Body::ChangeSchedule(request) => {
             Box::pin(api.schedules.change(session, *request)).await.map(Body::ScheduleList)

@@ -355,6 +355,10 @@ impl Shared {
             Body::Fetch(request) => self.fetch(request).await.and_then(if_usable),
             Body::Work(request) => Box::pin(self.work(request, PollKind::Lease)).await.and_then(if_usable),
             Body::DescribeTopic(request) => Box::pin(self.describe_topic(request)).await,
+            Body::ReportJob(request) => {
+                let reported = self.port.api.jobs.report(&self.credentials, &self.tenant_quota, request);
+                Box::pin(reported).await.map(Body::JobReported).map(Reply::plain)
+            }
             Body::StoreSteps(request) => {
                 let stored = self.port.api.jobs.store_steps(&self.credentials, &self.tenant_quota, *request);
                 Box::pin(stored).await.map(Body::StepsStored).map(Reply::plain)

@@ -47,7 +47,12 @@ pub(super) async fn until_answered(connection: &Client, request: Body) -> Body {
 
 fn configure(shared: &Shared, settings: Settings) -> Body {
     let change = settings.change(shared.setup.partitions);
-    Body::ConfigureQueue(wire::ConfigureQueue { topic: shared.jobs.clone(), change: Some(change), task: None })
+    Body::ConfigureQueue(wire::ConfigureQueue {
+        answer_schema: String::new(),
+        topic: shared.jobs.clone(),
+        change: Some(change),
+        task: None,
+    })
 }
 
 pub(super) fn change_schedule(shared: &Shared, change: Change) -> Body {

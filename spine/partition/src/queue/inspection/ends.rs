@@ -15,13 +15,15 @@ use arqon_spine_core::{
     state::Offsets,
 };
 use roaring::RoaringTreemap;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{error::overloaded, log::records::read_batch_containing, replica::Replica};
 
 /// How long one request searches, and how long a caller that can do without its answer waits.
 const SEARCH_MS_MAX: u32 = 200;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
+/// Keeps a busy partition from checking many jobs after each entry.
+const SETTLEMENT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Those of these jobs, by original offset, whose latest run is not known to have ended.
 pub(crate) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> RoaringTreemap {
@@ -34,6 +36,35 @@ pub(crate) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> Roarin
     };
     let results = known_results(replica, unsettled.iter().map(|(_, offset)| *offset).collect()).await;
     unsettled.into_iter().filter(|(_, offset)| !results.contains_key(offset)).map(|(job, _)| job).collect()
+}
+
+/// Waits until one of these jobs, by original offset, is settled. Returns those that are not.
+pub(crate) async fn await_settlement(
+    replica: &Replica,
+    jobs: RoaringTreemap,
+    wait: Duration,
+) -> Result<RoaringTreemap, Error> {
+    let deadline = Instant::now() + wait;
+    let mut applied = replica.group.readable();
+    let mut status = replica.group.watch();
+    loop {
+        replica.require_leader()?;
+        applied.mark_unchanged();
+        let settled: RoaringTreemap = {
+            let state = &replica.machine.lock().state;
+            jobs.iter().filter(|job| state.is_settled(state.jobs().latest_run(*job))).collect()
+        };
+        if !settled.is_empty() {
+            return Ok(jobs - settled);
+        }
+        sleep(SETTLEMENT_CHECK_INTERVAL).await;
+        tokio::select! {
+            biased;
+            () = sleep_until(deadline) => return Ok(jobs),
+            Ok(()) = applied.changed() => {}
+            Ok(()) = status.changed() => {}
+        }
+    }
 }
 
 /// All jobs that have ended, by current offset. Parked offsets may be missing.

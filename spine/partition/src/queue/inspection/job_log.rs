@@ -1,4 +1,4 @@
-//! Reads the progress reports and log output of a job from the partition's control entries.
+//! Reads the progress reports, log output and items of a job from the partition's control entries.
 
 use std::time::Duration;
 
@@ -8,7 +8,10 @@ use arqon_spine_core::{
     state::{PartitionState, REPLAY_GROUP},
 };
 use prost::Message;
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::watch::error::RecvError,
+    time::{Instant, sleep, sleep_until},
+};
 
 use super::listing::SCAN_TIME_MAX;
 use crate::{Replica, replay::replay_number};
@@ -17,16 +20,19 @@ use crate::{Replica, replay::replay_number};
 const READ_SIZE: usize = 1 << 20;
 /// A page ends once its reports have this many bytes.
 const PAGE_SIZE_MAX: usize = 256 << 10;
+/// A follower that gets no report checks at most this often whether the job has ended.
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads one page. See [`wire::ReadJobLog`].
 pub(crate) async fn read(replica: &Replica, request: &wire::ReadJobLog) -> Result<wire::JobLog, Error> {
     let wait_until = Instant::now() + Duration::from_millis(request.wait_ms.min(limits::POLL_WAIT_MS_MAX).into());
     let replay_group = (!request.replay_id.is_empty()).then(|| format!("{REPLAY_GROUP}{}", request.replay_id));
     let mut applied = replica.group.readable();
+    let mut reported = replica.recent_reports.follow(request.offset);
     let mut page = wire::JobLog { cursor: request.cursor, ..Default::default() };
     loop {
         replica.require_leader()?;
-        applied.borrow_and_update();
+        applied.mark_unchanged();
         let number = replay_group.as_deref().and_then(replay_number);
         let is_replaying = replica.replays.borrow().running.iter().any(|replay| Some(replay.number) == number);
         let (entries, has_ended) = {
@@ -39,22 +45,32 @@ pub(crate) async fn read(replica: &Replica, request: &wire::ReadJobLog) -> Resul
         let (first, end) = entries.map_or((0, 0), |entries| (*entries.start(), *entries.end() + 1));
         page.cursor = page.cursor.max(first);
         let log_start = replica.log_start().0;
-        let is_wanted = |report: &wire::JobReport| {
+        let select = |report: &wire::JobReport| {
             let is_live = !report.group.starts_with(REPLAY_GROUP);
+            let has_items = request.with_items && report.items.is_some();
             // The log of a job expires with the job.
-            report.offset >= log_start
-                && report.first == request.offset
+            let is_wanted = report.first == request.offset
+                && report.offset >= log_start
                 && replay_group.as_ref().map_or(is_live, |group| report.group == *group)
+                && (has_items || !report.log.is_empty() || report.progress.is_some() || report.log_full);
+            is_wanted.then(|| wire::JobReport { items: report.items.clone().filter(|_| has_items), ..report.clone() })
         };
-        scan(replica, &mut page, end, is_wanted).await?;
+        scan(replica, &mut page, end, select).await?;
         page.at_end = page.cursor >= end;
         page.ended = page.at_end && has_ended;
-        let is_news = !page.at_end || page.ended || !page.reports.is_empty();
-        if is_news
-            || Instant::now() >= wait_until
-            || !matches!(timeout_at(wait_until, applied.changed()).await, Ok(Ok(())))
-        {
+        if !page.at_end || page.ended || !page.reports.is_empty() || Instant::now() >= wait_until {
             return Ok(page);
+        }
+        let may_have_ended = async {
+            applied.changed().await?;
+            sleep(END_CHECK_INTERVAL).await;
+            Ok::<_, RecvError>(())
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = reported.changed() => {}
+            Ok(()) = may_have_ended => {}
+            () = sleep_until(wait_until) => return Ok(page),
         }
     }
 }
@@ -72,26 +88,35 @@ fn has_ended(state: &PartitionState, job: u64, replay_group: Option<&str>, is_re
     }
 }
 
-/// Adds the wanted reports from the page's cursor up to the entry `end`, until the page is full or time is up.
+/// Adds the selected reports from the page's cursor up to the entry `end`, until the page is full or time is up.
 async fn scan(
     replica: &Replica,
     page: &mut wire::JobLog,
     end: u64,
-    is_wanted: impl Fn(&wire::JobReport) -> bool,
+    select: impl Fn(&wire::JobReport) -> Option<wire::JobReport>,
 ) -> Result<(), Error> {
     let deadline = Instant::now() + SCAN_TIME_MAX;
     let mut size = 0;
     while page.cursor < end && size < PAGE_SIZE_MAX && Instant::now() < deadline {
-        let entries = replica.read_entries(page.cursor..end, READ_SIZE).await?;
-        page.cursor = entries.last().map_or(end, |last| last.header.index.0 + 1);
-        for entry in entries.iter().filter(|entry| entry.header.kind == BatchKind::Control) {
-            let has_news =
-                |report: &wire::JobReport| !report.log.is_empty() || report.progress.is_some() || report.log_full;
-            for report in
-                jobs_command_in(entry)?.reports.into_iter().filter(|report| is_wanted(report) && has_news(report))
-            {
+        let mut entries = replica.recent_reports.read(page.cursor..end);
+        if entries.is_empty() {
+            for entry in replica.read_entries(page.cursor..end, READ_SIZE).await? {
+                let is_control = entry.header.kind == BatchKind::Control;
+                let reports = if is_control { jobs_command_in(&entry)?.reports } else { Vec::new() };
+                entries.push((entry.header.index.0, reports.into()));
+            }
+        }
+        if entries.is_empty() {
+            page.cursor = end;
+        }
+        for (index, reports) in entries {
+            for report in reports.iter().filter_map(&select) {
                 size += report.encoded_len();
                 page.reports.push(report);
+            }
+            page.cursor = index + 1;
+            if size >= PAGE_SIZE_MAX {
+                break;
             }
         }
     }

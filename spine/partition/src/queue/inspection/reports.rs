@@ -1,4 +1,4 @@
-//! Progress and log output of running jobs, on their way into the next entry.
+//! Progress, log output and items of running jobs, on their way into the next entry.
 //!
 //! Reports precede all queue commands of their entry, so a lease that is valid in the applied state is valid for them.
 
@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use arqon_proto::{limits, wire};
 use arqon_spine_core::{
-    error::{Error, ErrorKind, error},
+    error::{Error, ErrorKind, error, invalid},
     state::{PartitionState, truncated},
 };
 use tokio::sync::oneshot;
@@ -48,7 +48,7 @@ impl Reports {
                 continue;
             };
             // Even a repeated report waits for this entry, which may hold the original.
-            self.in_flight.push((wire::JobReported { log_full: report.log_full }, reply));
+            self.in_flight.push((wire::JobReported { log_full: report.log_full, ..Default::default() }, reply));
             size += prost::Message::encoded_len(&report);
             entry.jobs().reports.push(report);
         }
@@ -67,6 +67,19 @@ impl Reports {
     }
 }
 
+/// Drops the items of a request if a policy must see the result first, and returns whether it did. A policy cannot be
+/// evaluated on single items, because what it looks for may span several.
+pub(crate) fn withhold_items(replica: &Replica, request: &mut wire::ReportJob) -> Result<bool, Error> {
+    let Some(size) = request.items.as_ref().map(|items| items.lines.len()) else { return Ok(false) };
+    let size_max = limits::ITEM_PART_SIZE_MAX;
+    if size > size_max {
+        return Err(invalid("items", format_args!("items has {size} bytes, the limit for one request is {size_max}")));
+    }
+    replica.services.require_usable_metadata()?;
+    let policies = replica.services.policies(&replica.topic.tenant, &replica.topic.results_topic);
+    Ok(request.items.take_if(|_| policies.is_some_and(|bound| !bound.enforcing.is_empty())).is_some())
+}
+
 /// The report to store, without log output that is already stored or beyond the limit. `earlier` has the preceding
 /// reports of the same entry. `None` if the lease has ended.
 fn to_report(
@@ -76,7 +89,7 @@ fn to_report(
     first: u64,
     time_ms: u64,
 ) -> Option<wire::JobReport> {
-    let wire::ReportJob { group, queue_id, lease, progress, log, log_start, .. } = request;
+    let wire::ReportJob { group, queue_id, lease, progress, log, log_start, items, .. } = request;
     let wire::LeaseRef { offset, attempt: delivery } = lease?;
     let queue = state.queue(&group).filter(|queue| queue_id == 0 || queue_id == queue.id())?;
     let lease = queue.leases().get(offset).filter(|lease| lease.attempt == delivery)?;
@@ -101,6 +114,7 @@ fn to_report(
         log_end: (start + kept.len()) as u32,
         log_full: was_full || kept.len() < new.len(),
         progress: progress.map(shortened),
+        items: items.map(Box::new),
         time_ms,
         group,
     })

@@ -14,7 +14,8 @@ const STRANDED_COUNT_MAX: usize = 16_384;
 
 impl QueueLeader<'_> {
     /// Every grant is either counted here, or chosen later and so by metadata that is no older than the reported phase.
-    pub(super) fn observe_app(&self, queue: &Promotion) -> AppObservation {
+    /// The joins that are `awaiting_answers` do not keep a version, since a question may stay open for days.
+    pub(super) fn observe_app(&self, queue: &Promotion, awaiting_answers: &RoaringTreemap) -> AppObservation {
         let replays = self.replica.replays.borrow().clone();
         let record = replays.apps.iter().find(|app| app.name == queue.app).and_then(|app| app.version(&queue.version));
         let operator = queue.operator();
@@ -32,7 +33,8 @@ impl QueueLeader<'_> {
         AppObservation {
             phase: record.map_or(0, |record| record.phase),
             since_ms: record.map_or(0, |record| record.since_ms),
-            pinned_jobs: pinned.map_or(0, |pinned| open_count(state, pinned, &queue.groups, start)),
+            pinned_jobs: pinned
+                .map_or(0, |pinned| open_count(state, &(pinned - awaiting_answers), &queue.groups, start)),
             pinned_end: pinned.and_then(RoaringTreemap::max).map_or(0, |last| last + 1),
             running_jobs,
             has_open_jobs: state.jobs().scheduled_count() > 0 || queue.groups.iter().any(has_open_jobs),

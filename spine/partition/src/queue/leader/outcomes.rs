@@ -35,6 +35,7 @@ impl QueueLeader<'_> {
         let now = Instant::now();
         if let Some(jobs) = in_flight.record.jobs {
             self.spans.on_steps(&jobs.steps);
+            self.keep_recent(jobs.reports);
             self.finalizer.forget("", &jobs.ended.into_iter().collect());
             self.cancellations.on_withdrawn(&jobs.withdrawn, &outcome.withdrawn);
         }
@@ -88,6 +89,16 @@ impl QueueLeader<'_> {
         }
         self.count_leased();
         None
+    }
+
+    /// Passes the reports of an applied entry to the readers that follow their jobs.
+    fn keep_recent(&self, reports: Vec<wire::JobReport>) {
+        // No other entry with reports is in flight, so this one is the last of their zones.
+        let entries =
+            |report: &wire::JobReport| self.replica.machine.lock().state.report_zones().entries_of(report.first);
+        if let Some(entries) = reports.first().and_then(entries) {
+            self.replica.recent_reports.push(*entries.end(), reports);
+        }
     }
 
     /// Handles a failed proposal of the in-flight entry.

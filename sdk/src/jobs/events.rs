@@ -1,0 +1,92 @@
+//! Follows a pipeline as one sequence of events, which a reader can resume (ADR 67).
+//!
+//! A position counts the events of one step. To resume, that step's reports are read again and the counted ones skipped.
+
+mod follower;
+mod position;
+
+use arqon_proto::wire;
+use bytes::Bytes;
+use tokio::{sync::mpsc, task::JoinSet};
+
+use self::follower::Follower;
+pub use self::position::EventsPosition;
+use super::handle::{JobHandle, JobOutcome};
+use crate::error::Error;
+
+/// The events that are read ahead of the caller.
+const BUFFERED_COUNT_MAX: usize = 256;
+
+/// Something that has happened in a pipeline.
+#[derive(Clone, Debug, PartialEq)]
+pub struct JobEvent {
+    /// Names the step that it belongs to, and resumes [`JobHandle::events`] after it.
+    pub position: EventsPosition,
+    /// What has happened.
+    pub kind: JobEventKind,
+}
+
+/// See [`JobEvent`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum JobEventKind {
+    /// The pipeline has reached a step: the job itself, or one that it has handed over to. That may still be waiting.
+    Step,
+    /// Log output, a progress report or both, of any attempt.
+    Report(Box<wire::JobReport>),
+    /// The next item, as JSON text.
+    Item(Bytes),
+    /// The items so far belong to an attempt that does not count. The next item is the first.
+    Restart,
+    /// The outcome of the last step. A large payload stays a reference, for [`crate::Client::resolve_payload`].
+    End(JobOutcome),
+}
+
+/// Created by [`JobHandle::events`].
+#[derive(Debug)]
+pub struct JobEvents {
+    events: mpsc::Receiver<Result<JobEvent, Error>>,
+    /// Dropping it ends the task.
+    _follower: JoinSet<()>,
+}
+
+impl JobHandle {
+    /// Follows this job and the steps that it hands over to, from the start or `after` an event of an earlier call.
+    /// It needs a Tokio runtime, and permission to read the results of each step.
+    ///
+    /// ```no_run
+    /// # async fn example(job: arqon_sdk::JobHandle) -> Result<(), arqon_sdk::Error> {
+    /// use arqon_sdk::JobEventKind;
+    /// let mut events = job.events(None);
+    /// let mut items = Vec::new();
+    /// while let Some(event) = events.next().await? {
+    ///     match event.kind {
+    ///         JobEventKind::Item(json) => items.push(json),
+    ///         JobEventKind::Restart => items.clear(),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn events(&self, after: Option<EventsPosition>) -> JobEvents {
+        let (sender, events) = mpsc::channel(BUFFERED_COUNT_MAX);
+        JobEvents { events, _follower: JoinSet::from_iter([Follower::new(self.clone(), after, sender).run()]) }
+    }
+}
+
+impl JobEvents {
+    /// Waits for the next event, through outages. Returns `None` after [`JobEventKind::End`]. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`JobHandle::result`]. No event follows.
+    pub async fn next(&mut self) -> Result<Option<JobEvent>, Error> {
+        self.events.recv().await.transpose()
+    }
+
+    /// Like [`JobEvents::next`], with all further events that have arrived. Empty after the end.
+    pub async fn next_batch(&mut self) -> Vec<Result<JobEvent, Error>> {
+        let mut events = Vec::new();
+        self.events.recv_many(&mut events, BUFFERED_COUNT_MAX).await;
+        events
+    }
+}
