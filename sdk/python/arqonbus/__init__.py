@@ -14,6 +14,7 @@ from ._core import Event, NewEvent, Receipt, Topic
 from .bus.aio import AsyncBusClient, AsyncConsumer, AsyncGroupConsumer, AsyncJob, AsyncStreamReader, AsyncWorker
 from .bus.sync import BusClient, Delivery
 from .client.consumer import Change, Consumer, GroupConsumer
+from .client.events import JobEvent
 from .client.handles import AsyncJobHandle, JobHandle, JobReport, JobState
 from .client.joins import Join, JoinedJob
 from .client.listing import AsyncFailedJobs, FailedJobs, JobFilter, JobPage, ListedJob
@@ -35,6 +36,7 @@ from .client.streams import (
 )
 from .errors import (
     AccessDenied,
+    AlreadyAnswered,
     BusError,
     Closed,
     Forked,
@@ -45,6 +47,7 @@ from .errors import (
     NotFound,
     OffsetOutOfRange,
     QuotaExceeded,
+    Restarted,
     TimedOut,
     TopicRecreated,
     Unavailable,
@@ -57,9 +60,11 @@ from .sweeps.history import History
 from .sweeps.point import SweepPoint
 from .sweeps.sweep import AsyncSweep, Sweep
 from .tasks.app import App
-from .tasks.calls import Call, TaskHandle
+from .tasks.calls import Call
+from .tasks.handles import TaskHandle
 from .tasks.mapping import TaskMap
 from .tasks.options import TaskOptions
+from .tasks.question import OpenQuestion, Question, QuestionHandle, QuestionOptions
 from .tasks.task import Task
 from .values.event import Cause, EventOptions, JobOptions, JobOutcome, new_event
 from .worker.current_job import current_job
@@ -83,6 +88,7 @@ else:
 __all__ = [
     "AccessDenied",
     "Allowance",
+    "AlreadyAnswered",
     "App",
     "AsyncBusClient",
     "AsyncConsumer",
@@ -116,6 +122,7 @@ __all__ = [
     "History",
     "Invalid",
     "Job",
+    "JobEvent",
     "JobFailed",
     "JobFilter",
     "JobHandle",
@@ -139,18 +146,23 @@ __all__ = [
     "NotFound",
     "OffsetOutOfRange",
     "OpenPulse",
+    "OpenQuestion",
     "OperatorOptions",
     "Pipeline",
     "PipelineStep",
     "Pulse",
     "PulseInterrupted",
     "PulseRefused",
+    "Question",
+    "QuestionHandle",
+    "QuestionOptions",
     "QueueChange",
     "QueueSettings",
     "QuotaExceeded",
     "Receipt",
     "RecordedStep",
     "Replay",
+    "Restarted",
     "Retry",
     "Schedule",
     "StopStatus",

@@ -584,6 +584,9 @@ class JobHandle:
     @property
     def location(self) -> tuple[str, int, int]: ...
     def log(self, follow: bool, replay_id: str) -> Pending[JobLog]: ...
+    def events(self, after: str | None) -> JobEvents: ...
+    def answer(self, json: bytes) -> Pending[str]:
+        """Returns the subject for which the answer is stored."""
     def describe(self) -> Pending[_Fields]: ...
     def steps(self, with_values: bool) -> Pending[_Fields]: ...
     def cancel(self, reason: str) -> Pending[bool]: ...
@@ -615,6 +618,16 @@ class History:
 class JobLog:
     def next(self) -> Pending[tuple[str, JobProgress | None, int, str, str, int] | None]:
         """Returns the fields of the next `JobReport`."""
+
+@final
+class JobEvents:
+    def next(self, timeout: float | None) -> Pending[list[tuple[str, str, Any]] | None]:
+        """Returns the kind, id and content of the events that have arrived: none after the end, `None` at the timeout."""
+
+def create_question_queue(client: Client, topic: str, partitions: int, schema: str) -> Pending[None]: ...
+def set_answer_schema(client: Client, topic: str, schema: str) -> Pending[None]: ...
+def open_questions(client: Client, topic: str) -> Pending[list[tuple[int, Event]]]:
+    """Returns the original offset and the record of each, oldest first."""
 
 _Fields: TypeAlias = dict[str, Any]
 """The fields of a `JobState`, `ListedJob`, `Schedule` or `QueueSettings`, or of a filter or change."""
@@ -848,6 +861,9 @@ class Attempt:
     def is_stopping(self) -> bool: ...
     def progress(self, done: int, total: int, message: str) -> None: ...
     def log(self, text: str) -> None: ...
+    def item(self, json: bytes) -> None: ...
+    def items_result(self) -> NewEvent | None:
+        """`None` if the attempt has ended."""
     def fire(
         self, worst_case: Cost, repeatable: bool, silence: Silence | None
     ) -> Pending[Pulse | tuple[str, str, float | None]]: ...
@@ -922,6 +938,9 @@ class Topic:
     @property
     def _app_versions(self) -> list[str]:
         """Each `APP@VERSION` that gets the queue's new jobs."""
+    @property
+    def answer_schema(self) -> str | None:
+        """For a queue of questions: the JSON Schema of their answers."""
     @property
     def _task(self) -> tuple[str, str, str]:
         """The app that has claimed the queue, and the settings (JSON) and cron expression that its task has set."""

@@ -114,6 +114,14 @@ class NoResult(BusError):
     """The job ended without a result (`code` is `SETTLED`), or its result may no longer be retained (`GONE`)."""
 
 
+class Restarted(BusError):
+    """The job runs again, so the items that `stream` has yielded do not count. Call it again to get the new ones."""
+
+
+class AlreadyAnswered(BusError):
+    """The question has an answer, and the message says whose. Also raised if it has expired or was cancelled."""
+
+
 _CLASSES: dict[str, type[BusError]] = {
     "UNREACHABLE": Unavailable,
     "CONNECTION_LOST": Unavailable,

@@ -41,6 +41,12 @@ pub struct NewEvent {
     content: Option<String>,
 }
 
+impl From<arqon_sdk::NewEvent> for NewEvent {
+    fn from(event: arqon_sdk::NewEvent) -> Self {
+        Self { event: Arc::new(event), content: None }
+    }
+}
+
 impl NewEvent {
     pub fn event(&self) -> &arqon_sdk::NewEvent {
         &self.event

@@ -10,6 +10,7 @@ use crate::{
     error,
     event::Event,
     finalization::call_python,
+    job_events::JobEvents,
     pending::{Pending, seconds_of, within},
     pipeline::Pipeline,
     process::ProcessLocal,
@@ -74,6 +75,16 @@ impl JobHandle {
         Ok(Pending::new(async move {
             Ok(JobLog(ProcessLocal::new(Arc::new(Mutex::new(job.log(follow).await?.of_replay(replay_id))))))
         }))
+    }
+
+    fn events(&self, py: Python<'_>, after: Option<&str>) -> PyResult<JobEvents> {
+        let after = after.map(str::parse).transpose().map_err(|failed| error::exception_for(py, &failed))?;
+        Ok(JobEvents::new(self.0.get()?, after))
+    }
+
+    fn answer(&self, json: Vec<u8>) -> PyResult<Pending> {
+        let job = self.0.get()?.clone();
+        Ok(Pending::new(async move { job.answer(json).await }))
     }
 
     fn describe(&self) -> PyResult<Pending> {

@@ -26,6 +26,7 @@ mod group;
 mod handle;
 mod history;
 mod job;
+mod job_events;
 mod join;
 mod listing;
 mod log;
@@ -37,6 +38,7 @@ mod presence;
 mod process;
 mod producer;
 mod pulse;
+mod questions;
 mod queue;
 mod receipt;
 mod rigs;
@@ -74,6 +76,7 @@ mod _core {
         handle::{JobHandle, JobLog},
         history::History,
         job::{Job, ack_all},
+        job_events::JobEvents,
         join::{JoinedOutcomes, submit_join},
         listing::{FailedJobs, failed_jobs, job_by_id, list_jobs, may_have_fired},
         log::{end_log, next_log_lines},
@@ -83,6 +86,7 @@ mod _core {
         process::after_fork,
         producer::{Producer, settled},
         pulse::Pulse,
+        questions::{create_question_queue, open_questions, set_answer_schema},
         queue::{
             configure_queue, dead_letters, declare_queue, handle_dead_letters, pause_queue, queue_settings,
             resolve_payload,

@@ -17,6 +17,7 @@ pub struct Topic {
     results_topic: String,
     attempts_max: u32,
     exclusive: bool,
+    answer_schema: Option<String>,
     compression: String,
     partitioner: String,
     app_versions: Vec<String>,
@@ -121,6 +122,7 @@ impl From<TopicDescription> for Topic {
             results_topic: description.results_topic,
             attempts_max: description.attempts_max,
             exclusive: description.exclusive,
+            answer_schema: Some(description.answer_schema).filter(|schema| !schema.is_empty()),
             compression: Compression::of_setting(description.compression).name().to_owned(),
             app_versions: description
                 .app_versions

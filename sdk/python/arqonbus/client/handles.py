@@ -10,7 +10,10 @@ from .. import _core
 from ..errors import JobFailed, NoResult
 from ..runtime.dispatcher import outcome
 from ..runtime.effects import require_effects
+from ..runtime.waiting import blocking, run_blocking
+from ..values import codec
 from . import waits
+from .events import EventReader, JobEvent
 from .pipelines import CancelledPipeline, Pipeline, cancelled_of, pipeline_of
 from .reports import JobProgress
 from .steps import JobSteps, steps_of
@@ -58,7 +61,7 @@ class JobState:
     """Why the job is not running; `None` if it runs or has ended.
 
     One of `delay`, `join`, `paused`, `no_workers`, `no_matching_worker`, `key_order`, `key_limit`, `queue_limit`,
-    `quota`, `retry_delay` and `workers_busy`.
+    `quota`, `retry_delay`, `workers_busy` and `answer`.
     """
     wait_message: str | None
     """The same as a sentence."""
@@ -116,6 +119,15 @@ class JobHandle(HandleBase):
         while (report := log.next().wait()) is not None:
             yield JobReport(*report)
 
+    def events(self, *, after: str | None = None, timeout: float | None = None) -> Iterator[JobEvent]:
+        """Yields the steps, reports, items and outcome of the job's pipeline, from the start or `after` an event's `id`.
+
+        Raises `TimedOut` if there is no event for `timeout` seconds. The `value` of the end is the result's `Event`.
+        """
+        reader = EventReader(self._core, after, timeout)
+        while events := run_blocking(reader.next(blocking, codec.loads, _unchanged)):
+            yield from events
+
     def steps(self, *, values: bool = True) -> JobSteps:
         """Returns the recorded steps of all attempts, and the checkpoint. Values need permission to read the queue."""
         return steps_of(self._core.steps(values).wait())
@@ -158,6 +170,13 @@ class AsyncJobHandle(HandleBase):
         while (report := await outcome(log.next())) is not None:
             yield JobReport(*report)
 
+    async def events(self, *, after: str | None = None, timeout: float | None = None) -> AsyncIterator[JobEvent]:
+        """See `JobHandle.events`."""
+        reader = EventReader(self._core, after, timeout)
+        while events := await reader.next(outcome, codec.loads, _unchanged):
+            for event in events:
+                yield event
+
     async def steps(self, *, values: bool = True) -> JobSteps:
         """See `JobHandle.steps`."""
         return steps_of(await outcome(self._core.steps(values)))
@@ -175,6 +194,10 @@ class AsyncJobHandle(HandleBase):
         """See `JobHandle.cancel_pipeline`."""
         require_effects("cancel a job")
         return cancelled_of(await outcome(self._core.cancel_pipeline(reason)))
+
+
+def _unchanged(result: _core.Event) -> _core.Event:
+    return result
 
 
 def result_of(ended: _core.Event | str) -> _core.Event:

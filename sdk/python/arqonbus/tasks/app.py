@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 import weakref
-from collections.abc import Callable, Coroutine, Hashable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
@@ -24,6 +24,7 @@ from .calls import Call
 from .event_loop import event_loop
 from .handler import Handler
 from .options import TaskOptions, check
+from .question import Question, QuestionOptions
 from .release import apply_when_live
 from .running import THREAD_COUNT, Replays, open_run, prepare
 from .setups import Setup, Setups, key_of
@@ -50,6 +51,10 @@ class Decorator(Protocol):
         self, function: Callable[P, Coroutine[Any, Any, R | Call[R]]], /
     ) -> Task[P, R, Coroutine[Any, Any, R]]: ...
     @overload
+    def __call__(self, function: Callable[P, Iterator[R]], /) -> Task[P, list[R], Iterator[R]]: ...
+    @overload
+    def __call__(self, function: Callable[P, AsyncIterator[R]], /) -> Task[P, list[R], AsyncIterator[R]]: ...
+    @overload
     def __call__(self, function: Callable[P, Call[R]], /) -> Task[P, R, Call[R]]: ...
     @overload
     def __call__(self, function: Callable[P, R | Call[R]], /) -> Task[P, R, R]: ...
@@ -60,6 +65,10 @@ class BatchDecorator(Protocol):
     def __call__(self, function: Callable[..., Sequence[R | BaseException]], /) -> Task[..., R, Any]: ...
     @overload
     def __call__(self, function: Callable[..., object], /) -> Task[..., Any, Any]: ...
+
+
+class QuestionDecorator(Protocol):
+    def __call__(self, function: Callable[P, R], /) -> Question[P, R]: ...
 
 
 class App:
@@ -109,6 +118,8 @@ class App:
 
         self._connect: Callable[[], BusClient] = connect
         self.tasks: dict[str, Task[..., Any, Any]] = {}
+        self._definitions: dict[str, Task[..., Any, Any]] = {}
+        """The tasks and the questions."""
         self._steps: dict[str, Step] = {}
         self._clients: dict[int, BusClient] = {}
         """By process."""
@@ -138,6 +149,10 @@ class App:
         self, function: Callable[P, Coroutine[Any, Any, R | Call[R]]], /
     ) -> Task[P, R, Coroutine[Any, Any, R]]: ...
     @overload
+    def task(self, function: Callable[P, Iterator[R]], /) -> Task[P, list[R], Iterator[R]]: ...
+    @overload
+    def task(self, function: Callable[P, AsyncIterator[R]], /) -> Task[P, list[R], AsyncIterator[R]]: ...
+    @overload
     def task(self, function: Callable[P, Call[R]], /) -> Task[P, R, Call[R]]: ...
     @overload
     def task(self, function: Callable[P, R | Call[R]], /) -> Task[P, R, R]: ...
@@ -149,21 +164,52 @@ class App:
     def task(self, function: Any = None, /, **options: Any) -> Any:
         """Decorates a function as a task. See `TaskOptions`.
 
-        With `batch_size`, each parameter is a list with one item per job, and so is the result.
+        With `batch_size`, each parameter is a list with one item per job, and so is the result. The result of a generator
+        is the list of its items, which `TaskHandle.stream` yields as they come.
         """
 
         def decorate(function: Callable[..., Any]) -> Task[..., Any, Any]:
             if not callable(function):
                 raise Invalid(f"{function!r} is not a function; pass options by keyword", "INVALID", field="function")
             task: Task[..., Any, Any] = Task(self, function, self._defaults | cast(TaskOptions, options))
-            # Running a notebook's cell again replaces its task.
-            if (other := _path(self.tasks.get(task.name, task).function)) != _path(function):
-                raise Invalid(f"name: {other} is already the task {task.name}; pass name=", "INVALID", field="name")
+            self._define(task)
             self.tasks[task.name] = task
             self._replace_running(task)
             return task
 
         return decorate if function is None else decorate(function)
+
+    @overload
+    def question(self, function: Callable[P, R], /) -> Question[P, R]: ...
+    @overload
+    def question(self, /, **options: Unpack[QuestionOptions]) -> QuestionDecorator: ...
+
+    def question(self, function: Any = None, /, **options: Any) -> Any:
+        """Declares a task that a person answers. The parameters are the question, and the return type is the answer's."""
+        known = sorted(QuestionOptions.__annotations__)
+        for name in options.keys() - known:
+            raise Invalid(f"{name} is not an option of a question; expected {', '.join(known)}", "INVALID", field=name)
+
+        def decorate(function: Callable[..., Any]) -> Question[..., Any]:
+            if not callable(function):
+                raise Invalid(f"{function!r} is not a function; pass options by keyword", "INVALID", field="function")
+            # A repeated map must not ask again.
+            question: Question[..., Any] = Question(self, function, cast(TaskOptions, options | {"replay_safe": False}))
+            self._define(question)
+            self.tasks.pop(question.name, None)
+            return question
+
+        return decorate if function is None else decorate(function)
+
+    def _define(self, task: Task[..., Any, Any]) -> None:
+        # Running a notebook's cell again replaces its task.
+        if (other := _path(self._definitions.get(task.name, task).function)) != _path(task.function):
+            raise Invalid(f"name: {other} is already the task {task.name}; pass name=", "INVALID", field="name")
+        self._definitions[task.name] = task
+
+    @property
+    def _questions(self) -> list[Question[..., Any]]:
+        return [task for task in self._definitions.values() if isinstance(task, Question)]
 
     @overload
     def step(self, function: StepT, /) -> StepT: ...

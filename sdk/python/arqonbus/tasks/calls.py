@@ -1,4 +1,4 @@
-"""Calls of tasks: submitting them, handing over to them, and getting their results."""
+"""Calls of tasks: submitting them, and handing over to them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import time
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field, replace
@@ -21,13 +21,10 @@ from weakref import WeakKeyDictionary
 from .. import _core
 from ..bus.sync import BusClient
 from ..client import side_calls
-from ..client.handles import HANDOVER_HEADER, HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
-from ..client.listing import retry_all
+from ..client.handles import HANDOVER_HEADER, HANDOVER_SCHEMA, JobHandle
 from ..client.parents import child
-from ..client.pipelines import CancelledPipeline, Pipeline
 from ..client.resumption import Location, resume, retry_steps
-from ..client.steps import JobSteps, RerunSteps, decode, steps_of
-from ..errors import AccessDenied, BusError, Invalid, OffsetOutOfRange
+from ..errors import AccessDenied, BusError, OffsetOutOfRange
 from ..runtime.connection import logger
 from ..runtime.context import current, running_step
 from ..runtime.effects import scoped_job
@@ -36,6 +33,7 @@ from ..runtime.waiting import run_blocking
 from ..sweeps.base import RERUN_HEADER
 from ..values.event import JobOptions, new_event
 from ..worker.job import REPLAY_STEP_HEADER, Execution, JobMessage
+from .handles import TaskHandle
 
 if TYPE_CHECKING:
     from .task import Task
@@ -53,84 +51,6 @@ CLOCK_SKEW = timedelta(seconds=15)
 JOB_ID_LIFETIME = timedelta(days=1)
 
 
-class TaskHandle(Generic[R_co]):
-    """A submitted job of a task. In a coroutine, `await handle` gives its result."""
-
-    def __init__(self, task: Task[..., R_co, Any], job: JobHandle) -> None:
-        """Use `Task.submit` or `Task.job`."""
-        self._task, self._job = task, job
-
-    @property
-    def reference(self) -> str:
-        """`TOPIC/PARTITION/OFFSET`, which `Task.job`, the CLI and the console accept."""
-        return "/".join(map(str, self._job.location))
-
-    def result(self, timeout: float | None = None) -> R_co:
-        """Waits for the function's value, through outages and handovers. Raises `JobFailed`, `NoResult` or `TimedOut`."""
-        return cast(R_co, self._task._signature.decode_result(self._job.result(timeout)))
-
-    def __await__(self) -> Generator[Any, None, R_co]:
-        result = yield from AsyncJobHandle(self._job._core).result().__await__()
-        return cast(R_co, self._task._signature.decode_result(result))
-
-    def status(self) -> JobState:
-        """The job's state and progress. After a handover, those of the current step."""
-        step = self._job
-        while (status := step.status()).state == "done" and (later := _later_step(step)):
-            step = later
-        return status
-
-    def logs(self, *, follow: bool = False) -> Iterator[JobReport]:
-        """Yields this job's log and progress reports; with `follow`, until it ends. Later steps have their own."""
-        return self._job.logs(follow=follow)
-
-    def steps(self, *, values: bool = True) -> JobSteps:
-        """This job's recorded steps, whose results have the types that the app declares. See `JobHandle.steps`."""
-        return steps_of(self._job._core.steps(values).wait(), self._step_result)
-
-    def _step_result(self, name: str, result: _core.Event) -> Any:
-        # Another version may have recorded it.
-        with suppress(KeyError, Invalid):
-            return self._task.app._steps[name]._signature.decode_result(result)
-        return decode(result)
-
-    def cancel(self, reason: str = "") -> bool:
-        """Cancels the job, or after a handover the current step. Returns `False` if it was already done."""
-        step: JobHandle | None = self._job
-        while step is not None and not step.cancel(reason):
-            step = _later_step(step)
-        return step is not None
-
-    def pipeline(self) -> Pipeline:
-        """The steps so far, and the state of the last one."""
-        return self._job.pipeline()
-
-    def cancel_pipeline(self, reason: str = "") -> CancelledPipeline:
-        """Like `cancel`, but also for the members of joins. See `JobHandle.cancel_pipeline`."""
-        return self._job.cancel_pipeline(reason)
-
-    def retry_pipeline(self, *, live: bool = False, rerun_steps: RerunSteps = "safe") -> int:
-        """Resumes a failed pipeline at its failed steps, and returns their count. `result()` then waits for those.
-
-        With `live`, they run on the app's live version instead of the pipeline's. Raises `BusError` with the code
-        `INCOMPLETE` if a step cannot be retried, after retrying the others. For `rerun_steps`, see `FailedJobs.retry`.
-        """
-        count = retry_all(self._task.app.bus.failed_steps(self._job), live, rerun_steps)
-        self._job = self._task.job(self.reference)._job
-        return count
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return self._task.app.tasks[self._task.name].job, (self.reference,)
-
-    def __repr__(self) -> str:
-        return f"TaskHandle({self.reference})"
-
-
-def _later_step(ended: JobHandle) -> JobHandle | None:
-    step, _ = ended._core.follow(None, 0.0).wait()
-    return None if step.location == ended.location else JobHandle(step)
-
-
 @dataclass(repr=False)
 class Call(Generic[R_co]):
     """A job that is not submitted yet, from `Task.call` or `Task.join`. A task that returns it hands over to it."""
@@ -146,9 +66,7 @@ class Call(Generic[R_co]):
         if (caller := side_calls.caller_of(self.task.app.bus)) is None:
             return self._submit_once()
         if caller.captures:
-            handle = TaskHandle(
-                self.task, JobHandle(cast(_core.JobHandle, side_calls.Captured(caller, self.task.topic)))
-            )
+            handle = self.task._handle(JobHandle(cast(_core.JobHandle, side_calls.Captured(caller, self.task.topic))))
         else:
             with side_calls.unrecorded():
                 handle = self._submit_once()
@@ -166,7 +84,7 @@ class Call(Generic[R_co]):
         origin = Origin.of_caller(self.task.app.bus)
         if origin is None or self.task._job_options.get("job_id"):
             job_id = self.task._job_options.get("job_id")
-            return TaskHandle(self.task, self._submit(job_id, self._members(job_id)))
+            return self.task._handle(self._submit(job_id, self._members(job_id)))
         job_id = origin.next_id(self._digest())
         members = self._members(job_id)
         if origin.is_repeated:
@@ -177,7 +95,7 @@ class Call(Generic[R_co]):
             job = self._submit(job_id, members)
         if origin.is_repeated and self._resume([job]):
             job = self._submit(job_id, members, retry_of=job)
-        return TaskHandle(self.task, job)
+        return self.task._handle(job)
 
     async def submit_async(self) -> TaskHandle[R_co]:
         """Like `submit`, without blocking the event loop."""

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
 from types import CoroutineType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from .. import _core
 from .._core import Event
@@ -39,7 +39,9 @@ from ..worker.job import Execution, JobMessage, Retry, Unstarted
 from ..worker.logs import log_failure
 from ..worker.subscription import Callee
 from .around import ResultDiscarded, late_end, run_returned, wrapped
-from .calls import Call, TaskHandle
+from .calls import Call
+from .generators import Collector, Encoded
+from .handles import TaskHandle
 from .mapping import TaskMap
 from .signature import Arguments
 from .task import Task
@@ -56,17 +58,15 @@ Inputs = Input | list[Input]
 """A list for a batch."""
 
 
-class _Encoded(NamedTuple):
-    result: _core.NewEvent
-
-
 class Handler:
     def __init__(self, task: Task[..., Any, Any]) -> None:
         self._task, self._signature = task, task._signature
         self._first = next(iter(self._signature.names), None)
         self._is_batched = "batch_size" in task._options
-        self._function = wrapped(task.function, task.app._around.values(), None if self._is_batched else self._encode)
-        self.is_async = inspect.iscoroutinefunction(task.function)
+        is_generator = self._signature.is_generator and not self._is_batched
+        function = Collector(self._signature, _end).wrap(task.function) if is_generator else task.function
+        self._function = wrapped(function, task.app._around.values(), None if self._is_batched else self._encode)
+        self.is_async = inspect.iscoroutinefunction(function)
 
     def callee(self, *, is_async: bool) -> Callee:
         """A running task keeps its threads or its event loop, even if it is defined again as the other kind."""
@@ -126,7 +126,9 @@ class Handler:
 
     def _member_value(self, topic: str, result: Event) -> Any:
         """Without an annotation of its own, a join takes the types from the task of its members."""
-        member = self._task.app.tasks.get(topic.removesuffix(".jobs")) if self._signature.is_first_untyped else None
+        member = (
+            self._task.app._definitions.get(topic.removesuffix(".jobs")) if self._signature.is_first_untyped else None
+        )
         return codec.value_of(result) if member is None else member._signature.decode_result(result)
 
     def _columns(self, inputs: Inputs) -> Arguments | None:
@@ -144,12 +146,12 @@ class Handler:
             ends[index] = own if isinstance(own, BaseException) else self._result(executions[index], own)
         return ends
 
-    def _encode(self, value: Any) -> _Encoded | Call[Any]:
+    def _encode(self, value: Any) -> Encoded | Call[Any]:
         """Fails inside the hooks. Otherwise they would commit the work of a job that is then retried."""
         execution = current.get()[0]
         try:
             execution.check_steps()
-            return value if isinstance(value, Call) else _Encoded(self._encode_value(value))
+            return value if isinstance(value, Call | Encoded) else Encoded(self._encode_value(value))
         except BusError as problem:
             raise ResultDiscarded(_end(execution, problem), problem) from problem
 
@@ -167,7 +169,7 @@ class Handler:
             if type(value) not in codec.JSON_TYPES and isinstance(value, Call):
                 execution.check_steps()
                 return value._hand_over(JobMessage._of(execution))
-            return value.result if type(value) is _Encoded else self._encode_value(value)
+            return value.result if type(value) is Encoded else self._encode_value(value)
         except (AccessDenied, NotFound) as problem:
             # Every job of the backlog would run and then fail in the same way.
             execution.run.fail(problem)

@@ -172,7 +172,7 @@ def submit(
     sweep.name, sweep.calls = name or f"{task.name}-{uuid4().hex[:12]}", calls
     sweep._may_repeat_effects = is_version_named
     # The app may have a later definition of this task.
-    known = [*task.app.tasks.values(), task]
+    known = [*task.app._definitions.values(), task]
     sweep._safety = {it.topic: it._options.get("replay_safe") for it in known}
     sweep.check_limits(producer)
     if may_exist:

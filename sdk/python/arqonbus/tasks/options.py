@@ -9,7 +9,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Any, Literal, NamedTuple, cast
 
-from .._core import Topic
+from .._core import Topic, create_question_queue
 from ..bus.sync import BusClient
 from ..capacity.claims import amounts_of
 from ..client.queues import QueueChange, QueueLimits, declare_queue, normalized
@@ -172,26 +172,40 @@ class Record(NamedTuple):
         return "record-" + sha256(json.dumps(self).encode()).hexdigest()[:16]
 
 
-def open_queue(bus: BusClient, topic: str, app: str | None, options: TaskOptions) -> Topic:
+def open_queue(bus: BusClient, topic: str, app: str | None, options: TaskOptions, answer_schema: str | None) -> Topic:
     """Returns the task's queue, and creates it if it is missing. Raises `Invalid` if it belongs to another app."""
     try:
         queue = bus.describe_topic(topic)
     except NotFound:
-        queue = _create_queue(bus, topic, app, options)
+        queue = _create_queue(bus, topic, app, options, answer_schema)
+    if (queue.answer_schema is None) != (answer_schema is None):
+        kind = "for workers" if answer_schema else "questions"
+        raise Invalid(
+            f"name: the jobs of {topic} are {kind}; pass name=, or delete that queue", "INVALID", field="name"
+        )
     if app is not None:
         return claim(bus, queue, app)
     check_unnamed(queue)
     return queue
 
 
-def _create_queue(bus: BusClient, topic: str, app: str | None, options: TaskOptions) -> Topic:
+def _create_queue(
+    bus: BusClient, topic: str, app: str | None, options: TaskOptions, answer_schema: str | None
+) -> Topic:
     attempts_max = max(ATTEMPTS_MIN, _retries(options) + 1)
+    partitions = options.get("partitions", 1)
     try:
-        bus.create_topic(topic, partitions=options.get("partitions", 1), attempts_max=attempts_max)
+        if answer_schema is None:
+            bus.create_topic(topic, partitions=partitions, attempts_max=attempts_max)
+        else:
+            guarded(create_question_queue(bus._connection.core, topic, partitions, answer_schema), bus).wait()
     except AccessDenied as problem:
-        command = (
-            f"arqon topic create {topic} --attempts-max {attempts_max} && arqon queue set {topic} --large-payloads"
+        setting = (
+            f"--answer-schema <(echo {shlex.quote(answer_schema)})"
+            if answer_schema
+            else f"--attempts-max {attempts_max}"
         )
+        command = f"arqon topic create {topic} {setting} && arqon queue set {topic} --large-payloads"
         message = f"{topic} does not exist, and cannot be created ({problem}); ask an administrator to run `{command}`"
         raise NotFound(message, "TARGET_NOT_FOUND", field="topic") from None
     declared = _queue_settings(options)

@@ -24,8 +24,10 @@ REPORT_TIMEOUT = 60.0
 class Settings:
     """The queue settings of one running task."""
 
-    def __init__(self, task: Task[..., Any, Any], queue: ServedQueue) -> None:
+    def __init__(self, task: Task[..., Any, Any], queue: ServedQueue, is_first: bool) -> None:
+        """The first task of a process also applies the types of the app's questions."""
         self._task = task
+        self._questions = [it for it in task.app._questions if is_first and it.topic in task.app._queues]
         self._queue = queue
         self._client = task.app.bus
         self._origin = origin_of(task)
@@ -48,6 +50,8 @@ class Settings:
         elif now >= self._due:
             try:
                 apply(self._client, self._task.name, self._task.topic, self._task._options, self._origin)
+                for question in self._questions:
+                    question._apply()
                 self._due = math.inf
                 self._problem = ""
             except Closed:
@@ -71,5 +75,7 @@ def apply_when_live(queues: Queues) -> None:
         while running := [settings for settings in running if settings.update()]:
             time.sleep(POLL_SECONDS)
 
-    if named := [Settings(task, queue) for task, queue in queues.items() if task.app.name]:
+    if named := [
+        Settings(task, queue, index == 0) for index, (task, queue) in enumerate(queues.items()) if task.app.name
+    ]:
         threading.Thread(target=watch, args=(named,), name="arqonbus-release", daemon=True).start()

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import accumulate
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Literal
 
 from ..capacity.member import Member, Share, share_of
-from ..errors import Invalid
+from ..errors import AccessDenied, Invalid
 from ..runtime.connection import logger
 from ..runtime.waiting import blocking, run_blocking
 from ..worker.handlers import ANY_SCHEMA, schemas_of
@@ -64,6 +65,13 @@ def prepare(
             shares[task] = share_of(member, task.topic, task._options.get("uses", {}))
     if not shares:
         raise Invalid("the app has no task that this worker can run", "INVALID", field="task")
+    for question in app._questions:
+        app._queues.pop(question.topic, None)
+        # A worker of the other tasks needs no permission on the question's queue.
+        with suppress(AccessDenied):
+            question._queue()
+        if question.topic in app._queues and not app.name and replays != "only":
+            question._apply()
     return {task: _queue(task, labels_of(labels), replays, thread_count, share) for task, share in shares.items()}
 
 

@@ -5,7 +5,17 @@ from __future__ import annotations
 import inspect
 import json
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Callable,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from datetime import date
 from inspect import Parameter
@@ -27,6 +37,7 @@ Arguments = dict[str, Any]
 
 SORTED_JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True)
 CAPITAL_N, CAPITAL_I = b"NI"
+GENERATOR_TYPES = (Iterator, Iterable, Generator, AsyncIterator, AsyncIterable, AsyncGenerator)
 
 
 class Signature:
@@ -63,7 +74,12 @@ class Signature:
         self._arguments = ObjectReader(object_type(name, kinds, ()))
         self._others_kind = dict.__class_getitem__((str, hints.get(self._keywords or "", Any)))
         self._others = Reader(self._others_kind, "")
-        self._result = Reader(_final(hints.get("return", Any)), "result")
+        self.is_generator = is_generator(function)
+        returned = unaliased(hints.get("return", Any))
+        is_stream = self.is_generator and origin_of(returned) in GENERATOR_TYPES
+        self._item_kind = next(iter(get_args(returned)), Any) if is_stream else Any
+        self._result_kind = list.__class_getitem__(self._item_kind) if is_stream else _final(hints.get("return", Any))
+        self._result = Reader(self._result_kind, "result")
         self.is_void = hints.get("return") is type(None)
 
     # Arguments
@@ -266,9 +282,26 @@ class Signature:
             event = new_event(value, outcome="succeeded")
             check_equal(value, self._result.convert(arrays.from_tensor(value)), "result")
             return event
-        payload = codec.dumps(value, form="exact", root="result")
-        check_equal(value, self._result.read(payload), "result")
-        return _core.NewEvent(payload, outcome="succeeded")
+        return _core.NewEvent(_encode_value(value, self._result, "result"), outcome="succeeded")
+
+    def encode_answer(self, value: Any) -> bytes:
+        return _encode_value(value, Reader(self._result_kind, "answer"), "answer")
+
+    def encode_item(self, value: Any) -> bytes:
+        return _encode_value(value, self._item, "item")
+
+    @cached_property
+    def _item(self) -> Reader:
+        return Reader(self._item_kind, "item")
+
+    def decode_item(self, payload: bytes) -> Any:
+        """Its type is that of the result's elements, since the task may hand over to the generator."""
+        return self._result.read(b"[%b]" % payload)[0]
+
+    def result_schema(self) -> dict[str, Any]:
+        from ..values.json_schema import json_schema
+
+        return json_schema(self._result_kind)
 
     def decode_result(self, result: _core.Event) -> Any:
         if result._header(arrays.DTYPE_HEADER) is None and result._header(codec.CONTENT_HEADER) is None:
@@ -278,6 +311,21 @@ class Signature:
                 # A worker in another language may answer with plain text.
                 pass
         return self._result.read_parsed(codec.value_of(result), is_strict=False)
+
+
+def is_generator(function: Callable[..., Any]) -> bool:
+    """Whether the function is one, or wraps one."""
+
+    def is_one(function: Callable[..., Any]) -> bool:
+        return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+    return is_one(inspect.unwrap(function, stop=is_one))
+
+
+def _encode_value(value: Any, reader: Reader, root: str) -> bytes:
+    payload = codec.dumps(value, form="exact", root=root)
+    check_equal(value, reader.read(payload), root)
+    return payload
 
 
 def _reject_constant(name: str) -> NoReturn:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import re
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from .._core import Topic
 from ..client import side_calls
+from ..client.handles import JobHandle
 from ..client.progress import Progress
 from ..errors import Invalid
 from ..runtime.locks import cached_property
@@ -17,7 +19,8 @@ from ..values import tables
 from ..values.arrays import class_of
 from ..values.event import JobOptions, new_event
 from . import mapping
-from .calls import Call, TaskHandle
+from .calls import Call
+from .handles import TaskHandle
 from .mapping import TaskMap
 from .options import TaskOptions, check, job_options, open_queue
 from .signature import Arguments, Signature
@@ -29,7 +32,7 @@ P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
 """The value of a job."""
 Direct_co = TypeVar("Direct_co", covariant=True)
-"""What the function itself returns: that value, a coroutine, a `Call`, or a batch's list."""
+"""What the function itself returns: that value, a coroutine, a generator, a `Call`, or a batch's list."""
 
 NAME = re.compile(r"[\w-]+(\.[\w-]+)*", re.ASCII)
 
@@ -54,20 +57,27 @@ class Task(Generic[P, R_co, Direct_co]):
                 "INVALID",
                 field="name",
             )
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise Invalid(
-                f"{self.name} is a generator, but a job has one result; return a list", "INVALID", field=self.name
-            )
+        if "batch_size" in options and (inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)):
+            message = f"batch_size: {self.name} is a generator, whose items belong to one job; return a list"
+            raise Invalid(message, "INVALID", field="batch_size")
 
     @cached_property
     def _signature(self) -> Signature:
         """Built on first use, because an annotation may name a class that is defined later."""
         return Signature(self.name, self.function, "batch_size" in self._options)
 
+    @cached_property
+    def _answer_schema(self) -> str | None:
+        """Only a question has one."""
+        return None
+
+    def _handle(self, job: JobHandle) -> TaskHandle[R_co]:
+        return TaskHandle(self, job)
+
     def _queue(self) -> Topic:
         bus, queues = self.app.bus, self.app._queues
         if self.topic not in queues:
-            queues[self.topic] = open_queue(bus, self.topic, self.app.name, self._options)
+            queues[self.topic] = open_queue(bus, self.topic, self.app.name, self._options, self._answer_schema)
         return queues[self.topic]
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Direct_co:
@@ -170,8 +180,12 @@ class Task(Generic[P, R_co, Direct_co]):
         if match := re.fullmatch(rf"{re.escape(self.topic)}/(\d{{1,9}})/(\d{{1,18}})", reference):
             partition, offset = map(int, match.groups())
             latest = bus.job_at(self.topic, partition, offset).status().latest_run
-            return TaskHandle(self, bus.job_at(self.topic, partition, latest or offset))
-        return TaskHandle(self, bus.job_by_id(self.topic, reference))
+            return self._handle(bus.job_at(self.topic, partition, latest or offset))
+        return self._handle(bus.job_by_id(self.topic, reference))
+
+    async def job_async(self, reference: str) -> TaskHandle[R_co]:
+        """Like `job`, without blocking the event loop."""
+        return await asyncio.to_thread(self.job, reference)
 
     def json_schema(self, *, joined: bool = False) -> dict[str, Any]:
         """Returns the JSON Schema (draft 2020-12) of one job's payload, as it is encoded on the bus. Needs no bus.

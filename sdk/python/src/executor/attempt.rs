@@ -115,6 +115,15 @@ impl Attempt {
         Ok(())
     }
 
+    fn item(&self, py: Python<'_>, json: &[u8]) -> PyResult<()> {
+        let added = self.inner()?.map_or(Ok(()), |attempt| attempt.job().item(json));
+        added.map_err(|failed| crate::error::exception_for(py, &failed))
+    }
+
+    fn items_result(&self) -> PyResult<Option<NewEvent>> {
+        Ok(self.inner()?.map(|attempt| attempt.job().items_result().into()))
+    }
+
     fn fire(&self, worst_case: PythonCost, repeatable: bool, silence: Option<&Silence>) -> PyResult<Pending> {
         let worst_case = cost_of(worst_case)?;
         let attempt = self.inner()?;
