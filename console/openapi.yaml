@@ -6,7 +6,8 @@ info:
   version: set when served
   description: >-
     Every request acts with the caller's token. 64-bit integers are strings. Every successful JSON response also has
-    `warnings`, a list of strings that say what it lacks. Unknown parameters are refused.
+    `warnings`, a list of strings that say what it lacks. Unknown parameters are refused. A page of another origin may call
+    submitJob, followJob, listQuestions and answerQuestion, with a bearer token and no cookies.
 servers: [{ url: "." }]
 security: [{ bearer: [] }]
 paths:
@@ -133,6 +134,69 @@ paths:
         - { name: replay, in: query, schema: { type: string }, description: "The id of a replay, to read the log of its attempts instead." }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/JobLog" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/events:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: followJob
+      summary: Follow a job and the steps that it hands over to, as server-sent events
+      description: >-
+        Needs permission to read the results of each step. The last event is `end` or `failure`. If the response ends
+        without either, repeat the request with the last id received.
+      parameters:
+        - { name: Last-Event-ID, in: header, schema: { type: string }, description: Resume after the event with this id. }
+        - { name: after, in: query, schema: { type: string }, description: "As Last-Event-ID, which takes precedence." }
+      responses:
+        "200": { description: OK, content: { text/event-stream: { schema: { $ref: "#/components/schemas/JobEvents" } } } }
+        "204": { description: The id is that of the event `end`. }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/answer:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    post:
+      operationId: answerQuestion
+      summary: Answer a question
+      description: Needs the permission `answer`. The first answer is stored, and a later one gets 409.
+      requestBody:
+        required: true
+        description: The answer, which must fit the queue's answer_schema.
+        content: { application/json: { schema: {} } }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema: { type: object, required: [answered_by], properties: { answered_by: { type: string, description: The token's subject. } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/questions:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    get:
+      operationId: listQuestions
+      summary: List the questions that await an answer, newest first
+      description: A page may be short or empty although it has a cursor.
+      parameters:
+        - { name: limit, in: query, schema: { type: integer }, description: "1 to 1,000. The default is 50." }
+        - { $ref: "#/components/parameters/cursor" }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [questions, answer_schema, cursor]
+                properties:
+                  questions:
+                    type: array
+                    items:
+                      type: object
+                      required: [position, job_id, time_ms, input]
+                      properties:
+                        position: { $ref: "#/components/schemas/Position" }
+                        job_id: { type: [string, "null"] }
+                        time_ms: { $ref: "#/components/schemas/Int64" }
+                        input: { $ref: "#/components/schemas/Event" }
+                  answer_schema: { description: The JSON Schema that an answer must fit. }
+                  cursor: { type: [string, "null"] }
         default: { $ref: "#/components/responses/Error" }
   /queues/{topic}/jobs/{partition}/{offset}/steps:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
@@ -348,12 +412,13 @@ paths:
                     type: array
                     items:
                       type: object
-                      required: [topic, class, partition_count, exclusive]
+                      required: [topic, class, partition_count, exclusive, has_questions]
                       properties:
                         topic: { type: string }
                         class: { enum: [events, jobs, results, streams, dead, system, artifacts] }
                         partition_count: { type: integer }
                         exclusive: { type: boolean }
+                        has_questions: { type: boolean }
         default: { $ref: "#/components/responses/Error" }
   /topics/{topic}:
     parameters: [{ $ref: "#/components/parameters/topic" }]
@@ -1009,12 +1074,53 @@ components:
         pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "Null unless it has handed over." }
         handover: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }], description: "The job's own result, if that refers to its next step." }
         step_of: { oneOf: [{ $ref: "#/components/schemas/JobRow" }, { type: "null" }], description: "For a later step or a member of a join, the job that started its pipeline." }
+        answer_schema: { description: "For a question, the JSON Schema that its answer must fit. Otherwise null." }
+        answered_by: { type: [string, "null"], description: "For a question, the subject of the token that answered it." }
         dropped: { type: boolean, description: "It was dead-lettered, and its dead letter was dropped, so it cannot be retried." }
         joined:
           type: [object, "null"]
           description: For the follow-up of a join, the jobs that it waits for. Only the first 200 are listed.
           required: [count, jobs]
           properties: { count: { type: integer }, jobs: { type: array, items: { $ref: "#/components/schemas/Position" } } }
+    JobEvents:
+      type: object
+      description: The name of each server-sent event, with the schema of its data.
+      properties:
+        step: { $ref: "#/components/schemas/OfStep", description: "The pipeline has reached this job, which may still be waiting." }
+        log:
+          allOf:
+            - { $ref: "#/components/schemas/OfAttempt" }
+            - type: object
+              required: [text, full]
+              properties:
+                text: { type: string, description: Continues the attempt's log. }
+                full: { type: boolean, description: "The log has reached its limit, and later output is dropped." }
+        progress: { allOf: [{ $ref: "#/components/schemas/OfAttempt" }, { $ref: "#/components/schemas/Progress" }] }
+        item: { allOf: [{ $ref: "#/components/schemas/OfStep" }, { type: object, required: [item], properties: { item: { description: Any JSON value. } } }] }
+        restart: { $ref: "#/components/schemas/OfStep", description: Discard this step's items. Its next item is the first. }
+        end:
+          allOf:
+            - { $ref: "#/components/schemas/OfStep" }
+            - type: object
+              required: [state, result]
+              properties:
+                state: { type: string, description: As that of a job. }
+                result: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+        failure:
+          type: object
+          description: "The stream cannot continue, for example because the token has expired. The job is not affected."
+          required: [code, message]
+          properties: { code: { type: string }, message: { type: string } }
+    OfStep: { type: object, required: [job], properties: { job: { $ref: "#/components/schemas/Position" } } }
+    OfAttempt:
+      type: object
+      required: [job, group, attempt, worker, time_ms]
+      properties:
+        job: { $ref: "#/components/schemas/Position" }
+        group: { type: string }
+        attempt: { type: integer }
+        worker: { type: string }
+        time_ms: { $ref: "#/components/schemas/Int64" }
     RecordedSteps:
       type: object
       required: [calls, checkpoint, has_values]
@@ -1230,8 +1336,9 @@ components:
         refuses: { type: [string, "null"], description: Why it rejects writes. }
         queue:
           type: object
-          required: [ready, running, scheduled, paused, dead_letters]
+          required: [has_questions, ready, running, scheduled, paused, dead_letters]
           properties:
+            has_questions: { type: boolean, description: "Its jobs are questions, so it has no workers or groups." }
             ready: { $ref: "#/components/schemas/Int64", description: Of the group that is furthest behind. }
             submitted:
               oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }]

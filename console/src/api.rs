@@ -6,9 +6,11 @@ mod cluster;
 mod dead_letters;
 mod documents;
 mod events;
+mod job_events;
 mod jobs;
 mod operators;
 mod pipelines;
+mod questions;
 mod queues;
 mod replays;
 mod scan;
@@ -68,9 +70,12 @@ pub(crate) fn dispatch(operation_id: &str, call: Call) -> BoxFuture<'static, Res
         "submitJob" => jobs::submit,
         "getJob" => jobs::get,
         "getJobLog" => jobs::log,
+        "followJob" => job_events::follow,
         "getJobSteps" => jobs::steps,
         "retryJob" => jobs::retry,
         "cancelJob" => jobs::cancel,
+        "listQuestions" => questions::list,
+        "answerQuestion" => questions::answer,
         "listPipelines" => pipelines::list,
         "getPipeline" => pipelines::timeline,
         "retryPipeline" => pipelines::retry,

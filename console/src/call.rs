@@ -108,7 +108,7 @@ impl Parameters {
 pub(crate) struct Call {
     pub parameters: Parameters,
     pub headers: HeaderMap,
-    /// Empty if the operation takes a JSON body.
+    /// Empty if the body is a JSON object of parameters.
     pub body: Bytes,
     pub token: String,
     pub control: Control,

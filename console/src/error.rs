@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The nodes and the operations of `arqon_admin` name their options as CLI flags. These are the API's names for them.
 const OPTION_NAMES: &[(&str, &str)] = &[
@@ -86,6 +86,10 @@ impl Error {
         Self { message: format!("{done}: {}", self.message), ..self }
     }
 
+    pub(crate) fn document(&self) -> Value {
+        json!({ "code": self.code, "message": self.message })
+    }
+
     /// Parses `CODE: message`, as the Spine words its errors.
     fn parse(text: &str) -> Option<Self> {
         let is_code = |code: &str| !code.is_empty() && code.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
@@ -165,7 +169,7 @@ impl From<tonic::Status> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let mut response = (self.status, Json(json!({ "code": self.code, "message": self.message }))).into_response();
+        let mut response = (self.status, Json(self.document())).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }

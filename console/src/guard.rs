@@ -3,19 +3,20 @@
 //! | Threat | Defence |
 //! |---|---|
 //! | DNS rebinding | `Host` must be the configured name, `localhost`, or an IP address of this console |
-//! | Cross-site commands | `Origin` must be the console's; only a request with a bearer token may omit it |
+//! | Cross-site commands | `Origin` must be the console's; only a request with a bearer token may omit it. For the one exception, see [`Guard::is_shared`] |
 //! | Markup in users' data | Scripts come only from the console, and Trusted Types forbid assigning HTML |
 //! | Embedding by other pages, also on other ports of this host | `frame-ancestors` and the resource policy |
 
 use std::net::IpAddr;
 
 use axum::extract::Request;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use url::{Host, Url};
 
 use crate::config::{PublicUrl, is_loopback};
 use crate::error::Error;
+use crate::routes::API_PREFIX;
 
 const HEADERS: [(&str, &str); 5] = [
     (
@@ -28,6 +29,15 @@ const HEADERS: [(&str, &str); 5] = [
     ("referrer-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
     ("cross-origin-opener-policy", "same-origin"),
+];
+
+/// The response to a CORS preflight request. `GET` and `POST` need no permission.
+const PREFLIGHT_HEADERS: [(&str, &str); 2] = [
+    (
+        "access-control-allow-headers",
+        "authorization, content-encoding, content-type, idempotency-key, last-event-id, traceparent, tracestate",
+    ),
+    ("access-control-max-age", "7200"),
 ];
 
 pub(crate) struct Guard {
@@ -48,11 +58,39 @@ pub(crate) struct Site {
 }
 
 impl Guard {
-    /// Checks a request that arrived on `local_ip`, and removes the configured prefix from its path.
+    /// Whether a page of any origin may send this request (CORS): one that submits, follows or answers jobs with a token
+    /// of its own. It must have no cookie, which a proxy might have exchanged for that token.
+    pub(crate) fn is_shared(&self, request: &Request) -> bool {
+        let headers = request.headers();
+        let method = match *request.method() {
+            Method::OPTIONS => headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).and_then(|it| it.to_str().ok()),
+            ref method => headers.contains_key(header::AUTHORIZATION).then_some(method.as_str()),
+        };
+        let path = request.uri().path();
+        let path = path.strip_prefix(self.prefix()).filter(|rest| rest.starts_with('/')).unwrap_or(path);
+        let segments = Vec::from_iter(path.strip_prefix(API_PREFIX).unwrap_or_default().split('/'));
+        let ["", "queues", _, ref operation @ ..] = segments[..] else { return false };
+        !headers.contains_key(header::COOKIE)
+            && matches!(
+                (method, operation),
+                (Some("POST"), ["jobs"] | ["jobs", _, _, "answer"])
+                    | (Some("GET"), ["questions"] | ["jobs", _, _, "events"])
+            )
+    }
+
+    fn prefix(&self) -> &str {
+        self.url.as_ref().map_or("", PublicUrl::prefix)
+    }
+
+    /// Checks a request that arrived on `local_ip`, and removes the configured prefix from its path. The error is the
+    /// response to a request that needs no handler.
     pub(crate) fn admit(&self, mut request: Request, local_ip: IpAddr) -> Result<Request, Box<Response>> {
         let site = self.site(&request, local_ip).map_err(IntoResponse::into_response)?;
+        if request.method() == Method::OPTIONS && self.is_shared(&request) {
+            return Err((StatusCode::NO_CONTENT, PREFLIGHT_HEADERS).into_response().into());
+        }
         request.extensions_mut().insert(site);
-        let prefix = self.url.as_ref().map_or("", PublicUrl::prefix);
+        let prefix = self.prefix();
         // A proxy may have removed the prefix already.
         let rest = request.uri().path_and_query().and_then(|target| target.as_str().strip_prefix(prefix));
         match rest {
@@ -86,7 +124,7 @@ impl Guard {
                 request.method().is_safe() || text(header::COOKIE).is_none() || text(header::AUTHORIZATION).is_some()
             }
         };
-        if !is_allowed {
+        if !is_allowed && !self.is_shared(request) {
             let message = format!(
                 "the request comes from {}, which is not the console's address; behind a proxy, set --url",
                 origin.unwrap_or("an unknown origin")
@@ -100,9 +138,12 @@ impl Guard {
         })
     }
 
-    /// Adds the security headers.
-    pub(crate) fn protect(mut response: Response) -> Response {
+    /// Adds the security headers. Browsers do not show a response with the wildcard origin to a request with credentials.
+    pub(crate) fn protect(mut response: Response, is_shared: bool) -> Response {
         let headers = response.headers_mut();
+        if is_shared {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+        }
         for (name, value) in HEADERS {
             headers.insert(name, HeaderValue::from_static(value));
         }

@@ -20,7 +20,7 @@ use crate::openapi::{Operation, openapi, operations};
 use crate::session::{self, LoginCodes};
 use crate::{assets, body};
 
-const API_PREFIX: &str = "/api/v1";
+pub(crate) const API_PREFIX: &str = "/api/v1";
 
 struct Route {
     operation: Operation,
@@ -100,6 +100,7 @@ impl Route {
         };
         match self.operation.id {
             "submitJob" | "publishEvent" => call.body = body::read(&head.headers, body, Some(&call)).await?,
+            "answerQuestion" => call.body = body::read(&head.headers, body, None).await?,
             _ => self.read_members(&head.headers, body, &mut call.parameters).await?,
         }
         Ok(match api::dispatch(self.operation.id, call).await? {

@@ -1,11 +1,11 @@
 //! The accept loop.
 
-use std::{
-    convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, sync::atomic::Ordering::Relaxed, time::Duration,
-};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use arqon_admin_port::{Certificate, Connections, File, Progress};
-use axum::body::Body;
+use axum::{body::Body, http::header, response::Response};
+use futures_util::StreamExt;
 use hyper::{server::conn::http1, service::Service, service::service_fn};
 use hyper_util::{rt::TokioIo, rt::TokioTimer, service::TowerToHyperService};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -20,14 +20,15 @@ use crate::nodes::{CLIENT_IDLE_TIME, Nodes};
 use crate::routes;
 use crate::session::LoginCodes;
 
-const CONNECTION_COUNT_MAX: usize = 1_024;
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
+pub(crate) const CONNECTION_COUNT_MAX: usize = 1_024;
 /// Time for the TLS handshake, and for the head of the first request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for the head of each later request. A load balancer that reuses a connection just as it is closed answers 502,
 /// so this exceeds their idle timeouts: 60 s at AWS and in nginx, 600 s at Google Cloud.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(620);
 /// After this time a connection takes no more requests, and after as long again it is closed. That frees the slot of a
-/// client that has stopped reading.
+/// client that has stopped reading. An event stream stays open while the client reads it.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(3_600);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -102,7 +103,7 @@ impl Console {
         format!("{}/#/login?code={}", self.url, self.codes.issue(token))
     }
 
-    /// Stops accepting connections, ends the waits for jobs, and gives the requests in progress some time to finish.
+    /// Stops accepting connections, ends event streams and waits for jobs, and gives the requests in progress some time to finish.
     pub async fn shutdown(mut self) {
         self.stopping.send_replace(true);
         _ = timeout(SHUTDOWN_TIMEOUT, self.task.join_next()).await;
@@ -172,16 +173,21 @@ impl Port {
         let requested = Arc::new(Notify::new());
         let port = self.clone();
         let on_request = requested.clone();
+        let has_streamed = Arc::new(AtomicBool::new(false));
+        let on_stream = has_streamed.clone();
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
             progress.has_request.store(true, Relaxed);
             on_request.notify_one();
             let port = port.clone();
+            let on_stream = on_stream.clone();
             async move {
-                let response = match port.guard.admit(request.map(Body::new), local_ip) {
+                let request = request.map(Body::new);
+                let is_shared = port.guard.is_shared(&request);
+                let response = match port.guard.admit(request, local_ip) {
                     Ok(request) => port.routes.call(request).await?,
-                    Err(refusal) => *refusal,
+                    Err(response) => *response,
                 };
-                Ok::<_, Infallible>(Guard::protect(response))
+                Ok::<_, Infallible>(Guard::protect(note_streaming(response, on_stream), is_shared))
             }
         });
         let mut http = http1::Builder::new();
@@ -200,6 +206,19 @@ impl Port {
             }
             _ = timeout(CONNECTION_AGE_MAX, self.stopped()) => connection.as_mut().graceful_shutdown(),
         }
-        timeout(CONNECTION_AGE_MAX, connection).await?.map_err(io::Error::other)
+        loop {
+            match timeout(CONNECTION_AGE_MAX, &mut connection).await {
+                Err(_) if has_streamed.swap(false, Relaxed) => {}
+                served => return served?.map_err(io::Error::other),
+            }
+        }
     }
+}
+
+/// Sets `has_streamed` whenever the connection takes a part of an event stream.
+fn note_streaming(response: Response, has_streamed: Arc<AtomicBool>) -> Response {
+    if response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != EVENT_STREAM) {
+        return response;
+    }
+    response.map(|body| Body::from_stream(body.into_data_stream().inspect(move |_| has_streamed.store(true, Relaxed))))
 }

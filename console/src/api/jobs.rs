@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Reply, documents, events, pipelines};
+use super::{Reply, documents, events, pipelines, questions};
 use crate::call::Call;
 use crate::error::Error;
 use crate::protobuf::to_json;
@@ -162,17 +162,10 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>, follo
         let jobs = joined.jobs.iter().map(|(partition, offset)| format!("{}/{partition}/{offset}", joined.topic));
         json!({ "count": joined.jobs.len(), "jobs": Vec::from_iter(jobs.take(JOINED_COUNT_MAX)) })
     });
-    let summary = wire::JobSummary {
-        state: description.state,
-        result: found.as_ref().map(|result| wire::ResultSummary {
-            outcome: wire::Outcome::from(result.outcome()).into(),
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
+    let answer = found.as_ref().filter(|result| topic.has_questions() && result.outcome().is_success());
     let mut document = json!({
         "position": position.to_string(),
-        "state": JobPage::state_name(&summary),
+        "state": state_name(description.state(), found.as_ref()),
         "ended": found.is_some() || has_ended(&description),
         "status": to_json(&description),
         "input": input.as_ref().map(documents::event),
@@ -181,6 +174,8 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>, follo
         "retry_of": description.retry_of.map(|offset| at_offset(&position, offset).to_string()),
         "run_us": run_us.map(documents::int64),
         "joined": joined,
+        "answer_schema": questions::answer_schema(&topic),
+        "answered_by": answer.and_then(|answer| Some(&answer.cause.as_ref()?.operator_id)),
         "handover": null,
         "pipeline": null,
         "step_of": null,
@@ -195,6 +190,14 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>, follo
     let is_dead = document["state"] == "dead" && document["retried_as"].is_null();
     document["dropped"] = (is_dead && is_dropped(call, &last.filter(|_| follows).unwrap_or(position)).await).into();
     Ok(document)
+}
+
+pub(super) fn state_name(state: JobState, result: Option<&Event>) -> &'static str {
+    let result = result.map(|result| wire::ResultSummary {
+        outcome: wire::Outcome::from(result.outcome()).into(),
+        ..Default::default()
+    });
+    JobPage::state_name(&wire::JobSummary { state: state.into(), result, ..Default::default() })
 }
 
 /// Whether a dead-lettered job that was not retried is known to have no open dead letter.

@@ -87,6 +87,7 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
         };
         row["queue"] = json!({
             "submitted": submitted.map(int64),
+            "has_questions": topic.has_questions(),
             "ready": int64(ready),
             "running": int64(running),
             "scheduled": int64(sum(|leader| leader.scheduled)),

@@ -25,6 +25,7 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
             "class": if topic.artifacts_of.is_empty() { &topic.class } else { "artifacts" },
             "partition_count": topic.partitions.len(),
             "exclusive": topic.exclusive,
+            "has_questions": topic.has_questions(),
         })
     };
     Ok(json!({ "topics": Vec::from_iter(all(&call).await?.iter().map(row)) }))
