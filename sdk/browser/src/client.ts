@@ -14,7 +14,7 @@ import { NewestRecording } from "./newest-recording.js";
 import { PartitionWriter } from "./partition-writer.js";
 import { bytesOf, encodePayload, type Payload } from "./payload.js";
 import { Publisher } from "./publisher.js";
-import { Results, type Receipt } from "./results.js";
+import { referenceOf, Results, successOf, type Receipt } from "./results.js";
 import { checkFormat } from "./server-version.js";
 import { abortable, sleep } from "./retry.js";
 import { StreamReader, type ReadStreamsOptions } from "./stream-reader.js";
@@ -114,11 +114,7 @@ export class Client {
   /** Like `submit`, for a job that was published earlier, for example before the page was reloaded. */
   async result(job: Receipt, { pipeline = true, signal }: ResultOptions = {}): Promise<BusEvent> {
     const result = await (pipeline ? this.results.finalOf(job, signal) : this.results.of(job, signal));
-    const location = `${job.topic}/${job.partition}/${job.offset}`;
-    if (!result) throw new BusError("NO_RESULT", `the job ${location} has ended without a result`);
-    const failure = result.jobError();
-    if (failure !== undefined) throw new BusError("JOB_FAILED", failure, { result });
-    return result;
+    return successOf(referenceOf(job), result);
   }
 
   /** Reads a topic: `for await (const event of client.subscribe({ topic }))`. */
@@ -293,6 +289,7 @@ function entryOf(
   return { record, key: partitionKey, payloadSize };
 }
 
-function checkTopic(topic: unknown): void {
+/** @internal */
+export function checkTopic(topic: unknown): void {
   if (typeof topic !== "string" || !topic) throw invalid("topic", "must be a non-empty string");
 }

@@ -5,7 +5,7 @@ import type { BlockedRecord, Duplicate, Error as WireError } from "./wire.js";
 /** An error code: one from a server (see docs/reference/protocol.md), or one of this library's own. */
 export type BusErrorCode =
   | Exclude<keyof typeof ErrorCode, "UNSPECIFIED">
-  /** No Shield answers at the URL. */
+  /** No Shield or console answers at the URL. */
   | "UNREACHABLE"
   | "CONNECTION_LOST"
   /** The client was closed. */
@@ -19,7 +19,9 @@ export type BusErrorCode =
   /** The job's result reports a failure; it is in `result`. */
   | "JOB_FAILED"
   /** The job has ended without a result. */
-  | "NO_RESULT";
+  | "NO_RESULT"
+  /** The job has started over, so the items that it has yielded do not count. */
+  | "RESTARTED";
 
 /** @internal */
 export interface Details {

@@ -6,6 +6,8 @@ const decoder = new TextDecoder();
 
 /** @internal */
 export const TOMBSTONE_HEADER = "arqonbus-tombstone";
+/** @internal */
+export const LARGE_PAYLOAD_HEADER = "arqonbus-large-payload";
 
 /** This form is stored as a null payload. In any other event the header is an ordinary one. @internal */
 export function hasTombstoneForm(event: Pick<BusEvent, "headers" | "payload">): boolean {
@@ -105,7 +107,7 @@ export class BusEvent {
 }
 
 function isLarge(event: Pick<BusEvent, "headers">): boolean {
-  return "arqonbus-large-payload" in event.headers;
+  return LARGE_PAYLOAD_HEADER in event.headers;
 }
 
 /** As in the Spine, an outcome never depends on a large payload. */

@@ -45,6 +45,8 @@ export const HANDSHAKE_MS_MAX = 10_000;
 export const IDLE_PING_MS = 15_000;
 /** A connection is closed if nothing arrives for this long after a ping, even if its Shield responds to probes. */
 export const SILENCE_MS_MAX = 30_000;
+/** A job's event stream is reopened after this much silence. The console sends comments on an idle one. */
+export const EVENTS_SILENCE_MS_MAX = 45_000;
 /** Browser timers overflow after 24 days. */
 export const TIMER_MS_MAX = 24 * 3_600_000;
 

@@ -12,8 +12,8 @@ const TOKEN = /^[\w.~+-]+$/;
 const RENEWAL_MS_MIN = 1_000;
 /** A connection that lasts this long resets the backoff. */
 const STABLE_MS = 10_000;
-/** The initial and maximum backoff for retrying a request. */
-const REQUEST_BACKOFF_MS = [100, 3_000] as const;
+/** The initial and maximum backoff for retrying a request. @internal */
+export const REQUEST_BACKOFF_MS = [100, 3_000] as const;
 
 export interface ConnectOptions {
   /**
@@ -42,8 +42,8 @@ export interface Status {
   readonly error?: BusError;
 }
 
-/** Not every runtime has a window. */
-const page = globalThis as unknown as Partial<Window>;
+/** Not every runtime has a window. @internal */
+export const page = globalThis as unknown as Partial<Window>;
 
 type Value<Case extends Body["$case"]> = Extract<Body, { $case: Case }>["value"];
 
@@ -203,7 +203,7 @@ export class Link {
   }
 
   private async dial(): Promise<Dialled> {
-    this.token = await this.nextToken();
+    this.token = await tokenFrom(this.options.getToken);
     this.dialled = [];
     let revoked: BusError | undefined;
     const attempt = async (url: string): Promise<Dialled> => {
@@ -244,19 +244,6 @@ export class Link {
     }
   }
 
-  private async nextToken(): Promise<string> {
-    let token: unknown;
-    try {
-      token = await this.options.getToken();
-    } catch (cause) {
-      const reason = cause instanceof Error ? cause.message : String(cause);
-      throw new BusError("UNREACHABLE", `getToken failed: ${reason}`, { cause });
-    }
-    const text = typeof token === "string" ? token.trim() : "";
-    if (!TOKEN.test(text)) throw invalid("getToken", `returned ${text ? "an invalid token" : "no token"}`);
-    return text;
-  }
-
   /** Re-authenticates the open connection with a new token, well before the current one expires. */
   private async renew(connection: Connection, lifetimeMs: number): Promise<void> {
     let end = Date.now() + lifetimeMs;
@@ -264,7 +251,7 @@ export class Link {
       const pause = Math.max(((end - Date.now()) * 2) / 3, RENEWAL_MS_MIN);
       await sleep(Math.min(pause, TIMER_MS_MAX), connection.over);
       try {
-        const token = await this.nextToken();
+        const token = await tokenFrom(this.options.getToken);
         if (token === this.token) continue;
         const hello = { version: 1, versionMax: 1, client: "", creditBytes: 0, token, seesAddedPartitions: true };
         const { body } = await connection.request({ $case: "hello", value: hello });
@@ -322,4 +309,18 @@ function shieldUrl(given: string | URL): URL {
   if (url.pathname === "/") url.pathname = PATH;
   url.hash = "";
   return url;
+}
+
+/** @internal */
+export async function tokenFrom(getToken: ConnectOptions["getToken"]): Promise<string> {
+  let token: unknown;
+  try {
+    token = await getToken();
+  } catch (cause) {
+    const reason = cause instanceof Error ? cause.message : String(cause);
+    throw new BusError("UNREACHABLE", `getToken failed: ${reason}`, { cause });
+  }
+  const text = typeof token === "string" ? token.trim() : "";
+  if (!TOKEN.test(text)) throw invalid("getToken", `returned ${text ? "an invalid token" : "no token"}`);
+  return text;
 }

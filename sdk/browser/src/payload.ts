@@ -15,10 +15,11 @@ export function bytesOf(value: unknown): Uint8Array | undefined {
 
 /** @internal */
 export function encodePayload(payload: unknown): Uint8Array {
-  return bytesOf(payload) ?? encoder.encode(json(payload));
+  return bytesOf(payload) ?? encoder.encode(encodeJson(payload));
 }
 
-function json(payload: unknown): string {
+/** @internal */
+export function encodeJson(payload: unknown): string {
   const kind = Object.prototype.toString.call(payload).slice(8, -1);
   let text: unknown;
   try {

@@ -22,6 +22,19 @@ export interface Receipt {
   readonly timeMs?: number;
 }
 
+/** @internal */
+export function referenceOf({ topic, partition, offset }: Receipt): string {
+  return `${topic}/${partition}/${offset}`;
+}
+
+/** Returns a job's result, and throws unless the job has succeeded. @internal */
+export function successOf(job: string, result: BusEvent | undefined): BusEvent {
+  if (!result) throw new BusError("NO_RESULT", `the job ${job} has ended without a result`);
+  const failure = result.jobError();
+  if (failure !== undefined) throw new BusError("JOB_FAILED", failure, { result });
+  return result;
+}
+
 /** Returns whether a job has ended, and its original offset, which differs for a duplicate job id. */
 type GetStatus = () => Promise<{ offset: number; hasEnded: boolean }>;
 
