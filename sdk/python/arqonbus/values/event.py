@@ -50,7 +50,8 @@ if TYPE_CHECKING:
 else:
     Payload = object
 
-Seconds = float | timedelta
+Seconds = float | timedelta | str
+"""A text is a duration such as `90s` or `3d`."""
 
 JobOutcome = Literal["succeeded", "failed", "cancelled", "expired", "dead-lettered"]
 """How a job ended, as its result records."""
@@ -226,7 +227,14 @@ def _raw(field: str, value: object, kinds: str) -> bytes:
 
 
 def seconds(time: Seconds) -> float:
-    return time.total_seconds() if isinstance(time, timedelta) else float(time)
+    if not isinstance(time, str):
+        return time.total_seconds() if isinstance(time, timedelta) else float(time)
+    if (duration := parse_duration(time)) is not None:
+        return duration
+    try:
+        return float(time)
+    except ValueError:
+        raise Invalid(f"{time!r} is no duration; expected seconds, or a text such as 90s or 3d", "INVALID") from None
 
 
 def parse_duration(text: str) -> float | None:

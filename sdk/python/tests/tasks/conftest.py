@@ -27,6 +27,12 @@ def app(bus):
 
             return decorate(function) if function else decorate
 
+        def question(self, function=None, /, **options):
+            def decorate(function):
+                return App.question(self, function, **{"name": f"{function.__name__}-{number}"} | options)
+
+            return decorate(function) if function else decorate
+
     number, app = next(_numbers), Numbered()
     app.bus = bus
     yield app
