@@ -37,7 +37,7 @@ use crate::{
 const PROGRAM: &str = include_str!("python/client.py");
 const BATCH: u64 = 1_000;
 const SIZE: usize = 1_024;
-const CASES: [&str; 12] = [
+const CASES: [&str; 14] = [
     "batches",
     "send",
     "work",
@@ -50,6 +50,8 @@ const CASES: [&str; 12] = [
     "fairness",
     "partitions",
     "idle",
+    "stream",
+    "questions",
 ];
 
 /// Arguments of `python`.
@@ -58,7 +60,7 @@ const CASES: [&str; 12] = [
     arqon-bench python --python venv/bin/python\n\n\
     docs/bench/method.md explains the results.")]
 pub struct PythonArgs {
-    /// Run only these cases [default: all but celery, dbos, fairness, partitions and idle]
+    /// Run only these cases [default: from batches to history]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = CASES)]
     cases: Vec<String>,
     /// Events or jobs per round and client, in thousands

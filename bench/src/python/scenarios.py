@@ -3,6 +3,7 @@
 The cluster is that of ARQON_SERVER and ARQON_TOKEN. Its files are in the directory `arqon` beside this script.
 """
 
+import asyncio
 import ctypes
 import json
 import os
@@ -22,10 +23,11 @@ from functools import partial
 from http.client import HTTPConnection
 from importlib.util import find_spec
 from pathlib import Path
-from statistics import median
+from statistics import median, quantiles
 from uuid import uuid4
 
 import arqonbus
+import streaming
 from task_queues import TIMEOUT, cpu_seconds, double
 
 HERE = Path(__file__).parent
@@ -37,6 +39,10 @@ IDLE_PROCESS_COUNT = 4
 IDLE_SETTLE_SECONDS = 6
 # A multiple of the operators' heartbeat interval.
 IDLE_SECONDS = 10
+PACED_COUNT = 200
+STREAM_SECONDS = 20
+QUESTION_COUNT = 10_000
+QUESTION_IDLE_SECONDS = 30
 # Celery gets this fraction of the jobs, so that its rounds are not much longer.
 CELERY_DIVISOR = 20
 # The same for the jobs with steps, on both systems.
@@ -281,6 +287,53 @@ def idle(settings: Settings) -> Iterator[Line]:
         assert all(worker.poll() is None for worker in workers), "a worker has exited"
 
 
+def stream(settings: Settings) -> Iterator[Line]:
+    with running(sys.executable, "-m", "arqonbus", "worker", "streaming:app"):
+        streaming.item_latencies(1)
+        sides = {"item": streaming.item_latencies, "publish": streaming.publish_latencies}
+        medians = {name: partial(lambda run: [median(run(PACED_COUNT)) * 1e3], run) for name, run in sides.items()}
+        yield from compare(settings, dict(medians), {"latency": "ms"})
+        cpu_before, began = cpu_seconds([os.getpid(), *settings.nodes]), time.monotonic()
+        latencies = asyncio.run(streaming.concurrent_latencies(STREAM_SECONDS))
+        seconds = time.monotonic() - began
+        jobs = f"{streaming.JOB_COUNT} jobs"
+        yield f"{jobs}: items", "1/s", len(latencies) / seconds, "with the start and the end of the jobs"
+        yield f"{jobs}: median latency", "ms", median(latencies) * 1e3, "from when the item was due"
+        yield f"{jobs}: 99th percentile", "ms", quantiles(latencies, n=100)[-1] * 1e3, ""
+        yield (
+            f"{jobs}: CPU",
+            "cores",
+            (cpu_seconds([os.getpid(), *settings.nodes]) - cpu_before) / seconds,
+            "all processes",
+        )
+
+
+def questions(settings: Settings) -> Iterator[Line]:
+    def idle_cores() -> float:
+        time.sleep(IDLE_SETTLE_SECONDS)
+        before = cpu_seconds(settings.nodes)
+        time.sleep(QUESTION_IDLE_SECONDS)
+        return (cpu_seconds(settings.nodes) - before) / QUESTION_IDLE_SECONDS
+
+    def answer(question: arqonbus.OpenQuestion[bool]) -> float:
+        job, began = jobs[question.arguments["order"]], time.monotonic()
+        question.answer(True)
+        assert job.result(TIMEOUT)
+        return time.monotonic() - began
+
+    with running(sys.executable, "-m", "arqonbus", "worker", "streaming:app"):
+        streaming.item_latencies(1)
+        yield "CPU of the nodes: no question", "cores", idle_cores(), ""
+        jobs = [streaming.review.submit(order) for order in range(QUESTION_COUNT)]
+        while len(pending := streaming.approve.pending()) < QUESTION_COUNT:
+            time.sleep(1)
+        yield f"CPU of the nodes: {QUESTION_COUNT:,} questions", "cores", idle_cores(), "each with a join"
+        began = time.monotonic()
+        streaming.approve.pending()
+        yield "listing them", "ms", (time.monotonic() - began) * 1e3, ""
+        yield "from an answer to its join's result", "ms", median(map(answer, pending[:100])) * 1e3, "median"
+
+
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (wheel, celery, dbos, fairness, partitions, idle)}
+    cases = {case.__name__: case for case in (wheel, celery, dbos, fairness, partitions, idle, stream, questions)}
     print(json.dumps(list(cases[sys.argv[1]](Settings(**json.loads(sys.argv[2]))))))

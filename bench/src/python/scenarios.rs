@@ -9,9 +9,12 @@ use tokio::process::Command;
 use super::{BATCH, PythonArgs, text};
 use crate::{local::temporary_directory, scale::table::Line};
 
-pub const CASES: [&str; 5] = ["celery", "dbos", "fairness", "partitions", "idle"];
-const FILES: [(&str, &str); 2] =
-    [("scenarios.py", include_str!("scenarios.py")), ("task_queues.py", include_str!("task_queues.py"))];
+pub const CASES: [&str; 7] = ["celery", "dbos", "fairness", "partitions", "idle", "stream", "questions"];
+const FILES: [(&str, &str); 3] = [
+    ("streaming.py", include_str!("streaming.py")),
+    ("scenarios.py", include_str!("scenarios.py")),
+    ("task_queues.py", include_str!("task_queues.py")),
+];
 const UNITS: [&str; 7] = ["1/s", "us", "ms", "s", "x", "cores", "MB"];
 
 /// Runs `case`, with a cluster of the binary `arqon` if there is one.

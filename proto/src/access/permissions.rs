@@ -411,7 +411,7 @@ mod tests {
     const CONTROL: &str = include_str!("../../proto/arqonbus/v1/control.proto");
 
     /// Connection-level frames, which need no permission, and responses.
-    const OTHERS: [&str; 34] = [
+    const OTHERS: [&str; 35] = [
         "Detach",
         "Hello",
         "Credit",
@@ -442,6 +442,7 @@ mod tests {
         "StopStatus",
         "JobList",
         "JobLog",
+        "JobAnswered",
         "JobReported",
         "StepsStored",
         "StepPage",

@@ -22,6 +22,7 @@ PAGES = [
     "docs/guides/python-history.md",
     "docs/guides/python-jobs.md",
     "docs/guides/python-steps.md",
+    "docs/guides/python-streaming.md",
     "docs/guides/python-values.md",
     "docs/guides/python-workflows.md",
     "docs/guides/streams.md",

@@ -143,6 +143,7 @@ pub fn frames(is_strict: bool) -> Vec<Frame> {
         ConsumerSync(ConsumerSync, topic: "a.events", group: "g") => &[SUBSCRIBERS, &[ROLE]],
         DescribeJob(DescribeJob, topic: "a.jobs") => DESCRIBE,
         CancelJob(CancelJob, topic: "a.jobs", offset: 99u64) => PUBLISH,
+        AnswerJob(AnswerJob, topic: "a.jobs") => &[&[ROLE]],
         ListJobs(ListJobs, topic: "a.jobs") => DESCRIBE,
         ListJobs(ListJobs, topic: "a.jobs", filter: "true") => READ,
         ListJobs(ListJobs, topic: "a.jobs", key: Some("k".into())) => READ,

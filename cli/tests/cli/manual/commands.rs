@@ -35,6 +35,7 @@ const TESTED_ELSEWHERE: &[(&str, &[&str])] = &[
             "python-history",
             "python-jobs",
             "python-steps",
+            "python-streaming",
             "python-values",
             "python-workflows",
             "streams",
@@ -215,7 +216,8 @@ fn console() {
 
 #[test]
 fn http() {
-    Reader::new().follow("docs/guides/http.md", &["HELLO", "LATER", r#""result":3"#]);
+    let printed = ["HELLO", "LATER", "event: end", r#""questions":[{"#, r#"{"answered_by":""#, r#""result":3"#];
+    Reader::new().follow("docs/guides/http.md", &printed);
 }
 
 #[test]

@@ -97,7 +97,9 @@ def test_an_answer_needs_its_type_and_its_permission_and_no_worker_can_give_it(a
     for payload in (b'"yes"', b"1", b"null", b"yes", b""):
         with pytest.raises(Invalid, match="answer_schema"):
             answer_as(bus, job, payload)
-    with client_of(local_bus, "worker", *(f"{verb}:*" for verb in ("publish", "subscribe", "execute", "admin"))) as client:
+    with client_of(
+        local_bus, "worker", *(f"{verb}:*" for verb in ("publish", "subscribe", "execute", "admin"))
+    ) as client:
         with pytest.raises(AccessDenied, match=f"answer:{approve.topic}"):
             answer_as(client, job, b"true")
         with pytest.raises(Invalid, match="are questions"), client.worker(approve.topic) as worker:
