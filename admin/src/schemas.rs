@@ -16,6 +16,14 @@ const FILE_SIZE_MAX: usize = 1 << 20;
 /// The name is invalid, or the file is unreadable, too large or not JSON.
 pub fn read(name: &str, file: impl Read) -> Result<wire::Schema, String> {
     check_schema(name).map_err(|error| error.to_string())?;
+    Ok(wire::Schema { name: name.to_owned(), definition: read_definition(file)? })
+}
+
+/// Like [`read`], for a schema without a name, such as that of a question's answers.
+///
+/// # Errors
+/// The file is unreadable, too large or not JSON.
+pub fn read_definition(file: impl Read) -> Result<String, String> {
     let mut bytes = Vec::new();
     file.take(FILE_SIZE_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() > FILE_SIZE_MAX {
@@ -24,7 +32,7 @@ pub fn read(name: &str, file: impl Read) -> Result<wire::Schema, String> {
     let mut definition: Value =
         serde_json::from_str(&decode_text(&bytes)?).map_err(|error| format!("not JSON: {error}"))?;
     definition.sort_all_objects();
-    Ok(wire::Schema { name: name.to_owned(), definition: definition.to_string() })
+    Ok(definition.to_string())
 }
 
 /// The definition of a stored schema.

@@ -63,7 +63,6 @@ impl From<wire::TopicDescription> for TopicSettings {
     /// A description has no budget and no schedules. Queue settings at their default are absent.
     fn from(topic: wire::TopicDescription) -> Self {
         let wire::TopicDescription {
-            answer_schema: _,
             topic: name,
             class,
             partitions,
@@ -84,6 +83,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             compaction,
             kafka_settings,
             message_size_max,
+            answer_schema,
             topic_id: _,
             first_partition_count: _,
             format: _,
@@ -98,7 +98,6 @@ impl From<wire::TopicDescription> for TopicSettings {
             schemas,
         } = topic;
         let config = wire::TopicConfig {
-            answer_schema: String::new(),
             tenant: String::new(),
             name,
             class,
@@ -118,6 +117,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             compaction: compaction.as_deref().copied(),
             kafka_settings,
             message_size_max,
+            answer_schema,
         };
         let wire::QueueSettings {
             concurrency,
@@ -281,8 +281,6 @@ impl Schedule {
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::TopicConfig", deny_unknown_fields)]
 struct Config {
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    answer_schema: String,
     #[serde(skip)]
     tenant: String,
     name: String,
@@ -310,6 +308,8 @@ struct Config {
     kafka_settings: Vec<String>,
     #[serde(default, skip_serializing_if = "is_zero")]
     message_size_max: u32,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    answer_schema: String,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {

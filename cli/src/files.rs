@@ -1,7 +1,7 @@
 //! Files that commands write and read.
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -31,6 +31,15 @@ pub(crate) fn replace_secret(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
         warn_if_public(path);
     }
     Ok(())
+}
+
+/// Reads a file that the user has named, or standard input for `-`. An error is prefixed with the path.
+pub(crate) fn read_input<T>(path: &Path, read: impl FnOnce(Box<dyn Read>) -> Result<T, String>) -> Result<T, Failure> {
+    let file: Box<dyn Read> = match path.to_str() {
+        Some("-") => Box::new(std::io::stdin()),
+        _ => Box::new(fs::File::open(path).map_err(|error| file_failed(path, &error))?),
+    };
+    read(file).map_err(|problem| Failure::failed(problem).at(path.display()))
 }
 
 /// An I/O error, prefixed with the path.

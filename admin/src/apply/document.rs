@@ -38,6 +38,7 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "unworked_jobs",
             "results",
             "exclusive",
+            "answer_schema",
             "artifacts_of",
             "budget",
             "queue",

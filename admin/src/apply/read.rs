@@ -123,7 +123,7 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
     let class = document.optional("class", |text| one_of(text, &classes.map(|class| (class.name(), class))))?;
     let class = class.unwrap_or(TopicClass::of(&name));
     let is_jobs = class == TopicClass::Jobs;
-    if let Some(key) = ["attempts_max", "unworked_jobs", "results", "queue", "schedules"]
+    if let Some(key) = ["attempts_max", "unworked_jobs", "results", "answer_schema", "queue", "schedules"]
         .into_iter()
         .chain(super::pauses::KEYS)
         .find(|key| !is_jobs && document.has(key))
@@ -148,8 +148,8 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         true => (limits::ATTEMPT_COUNT_DEFAULT, results_topic_of(&name)),
         false => (0, String::new()),
     };
+    let answer_schema = document.optional("answer_schema", |text| crate::schemas::read_definition(text.as_bytes()))?;
     let config = wire::TopicConfig {
-        answer_schema: String::new(),
         class: class.name().to_owned(),
         partitions: document.optional("partitions", positive)?.unwrap_or(0),
         replication: document.optional("replication", positive)?.unwrap_or(0),
@@ -166,6 +166,7 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         compaction,
         kafka_settings: kafka_settings(document)?,
         message_size_max: document.optional("max_message_size", parse_message_size)?.unwrap_or(0),
+        answer_schema: answer_schema.unwrap_or_default(),
         exclusive,
         name,
         tenant: String::new(),

@@ -165,8 +165,11 @@ macro_rules! actions {
                     Self::ChangeBudget(request) => {
                         connect.client().await?.budget(&request.topic, request.change).await?;
                     }
-                    Self::ConfigureQueue(wire::ConfigureQueue { topic, change, .. }) => {
-                        connect.client().await?.configure_queue(&topic, change.unwrap_or_default()).await?;
+                    Self::ConfigureQueue(wire::ConfigureQueue { topic, change: Some(change), .. }) => {
+                        connect.client().await?.configure_queue(&topic, change).await?;
+                    }
+                    Self::ConfigureQueue(wire::ConfigureQueue { topic, answer_schema, .. }) => {
+                        connect.client().await?.set_answer_schema(&topic, &answer_schema).await?;
                     }
                     Self::PauseQueue(request) => {
                         // The queue may be new.
@@ -222,8 +225,14 @@ impl Action {
         let tenant = tenant.to_owned();
         Some(match self.clone() {
             Self::ChangeBudget(_) | Self::PauseQueue(_) => return None,
-            Self::ConfigureQueue(wire::ConfigureQueue { topic: name, change: queue, .. }) => {
-                Command::AlterTopic(wire::AlterTopicCommand { tenant, name, queue, ..Default::default() })
+            Self::ConfigureQueue(wire::ConfigureQueue { topic: name, change: queue, answer_schema, task: _ }) => {
+                Command::AlterTopic(wire::AlterTopicCommand {
+                    tenant,
+                    name,
+                    queue,
+                    answer_schema,
+                    ..Default::default()
+                })
             }
             Self::SetSchedule { name, topic, from, schedule } => {
                 let change = Some(schedule_command::Change::Set(schedule.into_wire(name.clone(), topic)));
@@ -257,9 +266,10 @@ impl Action {
                 Command::CreateTopic(wire::CreateTopicCommand { config, ..Default::default() })
             }
             Self::AlterTopic(request) => Command::AlterTopic(wire::AlterTopicCommand {
-                answer_schema: String::new(),
+                // Only `ConfigureQueue` changes these three.
                 queue: None,
                 task: None,
+                answer_schema: String::new(),
                 tenant,
                 name: request.topic,
                 topic_id: 0,

@@ -65,6 +65,7 @@ pub fn topic(topic: &Topic) -> Fields {
         ("unworked_jobs", is_jobs.then(|| if *keeps_unworked { "keep" } else { "drop" }.to_owned())),
         ("results", non_empty(&config.results_topic).filter(|name| *name != results_topic_of(&config.name))),
         ("exclusive", config.exclusive.then(|| true.to_string())),
+        ("answer_schema", non_empty(&config.answer_schema)),
         ("artifacts_of", non_empty(&config.artifacts_of)),
         ("budget.runs", limit(budget.runs).map(|runs| runs.to_string())),
         ("budget.joules", limit(budget.microjoules).map(micros)),

@@ -497,6 +497,10 @@ fn check_topic(topic: &wire::TopicDescription, manifest: &Manifest) -> Result<()
         let problem = "the backup is of an exclusive queue, but this queue is not exclusive";
         return failed(format!("{problem}; choose another name with --as"));
     }
+    if manifest.settings.config.has_questions() && !topic.has_questions() && topic.class == TopicClass::Jobs.name() {
+        let problem = "the backup is of a queue of questions, but the jobs of this queue are for workers";
+        return failed(format!("{problem}; choose another name with --as"));
+    }
     let actual = topic.partitioner().name();
     let wanted = manifest.settings.config.partitioner().name();
     if actual != wanted && manifest.partitions.len() > 1 {
@@ -553,6 +557,7 @@ fn topic_config(manifest: &Manifest, name: &str, replication: Option<u32>) -> wi
         replication: replication.unwrap_or(saved.replication),
         results_topic: if is_jobs && is_named { saved.results_topic.clone() } else { String::new() },
         exclusive: is_jobs && saved.exclusive,
+        answer_schema: if is_jobs { saved.answer_schema.clone() } else { String::new() },
         keep_key_order: !is_jobs && saved.keep_key_order,
         class: class.name().to_owned(),
         // The names of artifacts contain offsets, so a copy of their topic is only a list of events.

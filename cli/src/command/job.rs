@@ -1,5 +1,6 @@
-//! `arqon job`: lists, inspects, cancels and retries jobs.
+//! `arqon job`: lists, inspects, answers, cancels and retries jobs.
 
+mod answer;
 mod cancel;
 mod filter;
 mod list;
@@ -32,7 +33,11 @@ pub enum JobCommand {
     Show(show::ShowArgs),
     /// Print a job's log
     #[command(after_help = "Example: arqon job logs demo.jobs/0/17 --follow\n\n\
-        The log goes to standard output. Progress and the start of each attempt go to standard error.")]
+        The log goes to standard output. Progress and the start of each attempt go to standard error.\n\n\
+        --follow continues with the jobs that it hands over to, and also prints each of those steps, the items that they \
+        yield and the outcome to standard error. That needs permission to read their results; without it, only the job's \
+        own log is followed. The exit code does not depend on the outcome.\n\n\
+        With --json, the field `event` is report, step, item, restart or end.")]
     Logs(logs::LogsArgs),
     /// Print the results of the jobs that a follow-up job has waited for, in the order in which they were submitted
     #[command(after_help = "Example: arqon job results merge.jobs --id run-7 --json\n\n\
@@ -40,6 +45,12 @@ pub enum JobCommand {
         Fails if a job has failed or has not ended. --json reports each job's outcome instead.\n\
         Results that are not UTF-8 are printed in base64.")]
     Results(results::ResultsArgs),
+    /// Answer a question: a job that waits for a person instead of a worker
+    #[command(after_help = "Examples:\n  arqon job answer approve.jobs/0/17 true\n  \
+        arqon job answer approve.jobs --id refund-17 --file answer.json\n\n\
+        Needs the permission answer:TOPIC. The answer must fit the queue's schema, and is recorded with the token's \
+        subject. The first answer wins, and a later one fails. `arqon job list TOPIC --state open` lists the questions.")]
+    Answer(answer::AnswerArgs),
     /// Cancel a job: it is no longer delivered, and its result records the cancellation
     #[command(after_help = "Examples:\n  arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n  \
         arqon job cancel demo.jobs --id order-17\n\n\
@@ -64,6 +75,7 @@ pub async fn job(command: JobCommand) -> Result<(), Failure> {
         JobCommand::Show(args) => show::show(args).await,
         JobCommand::Logs(args) => logs::logs(args).await,
         JobCommand::Results(args) => results::results(args).await,
+        JobCommand::Answer(args) => answer::answer(args).await,
         JobCommand::Cancel(args) => cancel::cancel(args).await,
         JobCommand::Retry(args) => retry::retry(args).await,
     }

@@ -76,14 +76,10 @@ pub struct ShowArgs {
 pub async fn schema(command: SchemaCommand) -> Result<(), Failure> {
     match command {
         SchemaCommand::Add(AddArgs { target, file }) => {
-            let read = match file.to_str() {
-                Some("-") => schemas::read(&target.name, std::io::stdin()),
-                _ => std::fs::File::open(&file)
-                    .map_err(|error| error.to_string())
-                    .and_then(|it| schemas::read(&target.name, it)),
-            };
-            let prepared = read.and_then(|mut schema| arqon_spine::prepare_schema(&mut schema).map(|()| schema));
-            let schema = prepared.map_err(|problem| Failure::failed(format!("{}: {problem}", file.display())))?;
+            let schema = crate::files::read_input(&file, |file| {
+                let mut schema = schemas::read(&target.name, file)?;
+                arqon_spine::prepare_schema(&mut schema).map(|()| schema)
+            })?;
             if schema.definition.contains(r#""format":""#) {
                 eprintln!("arqon: warning: `format` is an annotation, and is not checked; use `pattern`");
             }

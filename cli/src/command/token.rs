@@ -23,10 +23,11 @@ use crate::{Failure, output};
     --subject ada --permission 'publish:demo.*' --permission read:demo.results --ttl 12h\n  \
     arqon token --key token.pem --tenant acme --subject ada --role admin --out ada.token\n  \
     arqon token --key token.pem --tenant acme --subject dashboard --permission 'read:*'\n\n\
-    A permission is read:TOPIC, publish:TOPIC, subscribe:TOPIC, admin:TOPIC or execute:TYPE[@VERSION]. A\n\
-    trailing * matches any suffix. read: allows no changes, so read:* is the read-only role. subscribe:\n\
-    also allows joining groups and leasing jobs. subscribe:TOPIC/GROUP and admin:TOPIC/GROUP apply to\n\
-    one group. --role admin grants all of these within the tenant.")]
+    A permission is read:TOPIC, publish:TOPIC, subscribe:TOPIC, answer:TOPIC, admin:TOPIC or\n\
+    execute:TYPE[@VERSION]. A trailing * matches any suffix. read: allows no changes, so read:* is the\n\
+    read-only role. subscribe: also allows joining groups and leasing jobs. answer: allows answering the\n\
+    questions of a queue. subscribe:TOPIC/GROUP and admin:TOPIC/GROUP apply to one group.\n\
+    --role admin grants all of these within the tenant.")]
 pub struct TokenArgs {
     #[command(subcommand)]
     command: Option<TokenCommand>,

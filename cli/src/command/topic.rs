@@ -148,6 +148,14 @@ fn unprocessed_jobs(topic: &wire::TopicDescription) -> Option<String> {
     (!policies.is_empty()).then(|| format!("unprocessed jobs are {}", policies.join(", and ")))
 }
 
+fn print_answer_schema(topic: &wire::TopicDescription) -> Result<(), Failure> {
+    if !topic.has_questions() {
+        return Ok(());
+    }
+    let schema = super::job::escaped(&topic.answer_schema);
+    crate::output::line(format_args!("its jobs are questions; answer schema: {schema}"))
+}
+
 fn retention(topic: &wire::TopicDescription) -> String {
     let mut total = limits(topic.retention_ms, topic.retention_bytes);
     if !topic.strict_retention && topic.class != TopicClass::System.name() {
@@ -194,6 +202,7 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "strict_retention": topic.strict_retention,
         "keeps_unworked": topic.keeps_unworked,
         "exclusive": topic.exclusive,
+        "answer_schema": serde_json::from_str::<Value>(&topic.answer_schema).ok(),
         "keep_key_order": topic.keep_key_order,
         "compaction": topic.compaction.as_deref().map(compaction::settings_document),
         "partitioner": topic.partitioner().name(),

@@ -45,7 +45,7 @@ fn client(node: &Value, token: &str, args: &[&str]) -> Command {
 }
 
 /// The response of the admin port, or an empty string while it is not listening.
-fn get(node: &Value, path: &str) -> String {
+pub fn get(node: &Value, path: &str) -> String {
     let mut response = String::new();
     if let Ok(mut stream) = TcpStream::connect(node["admin"].as_str().unwrap()) {
         let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");

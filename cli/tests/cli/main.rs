@@ -37,6 +37,7 @@ mod planted;
 mod policies;
 mod problems;
 mod provenance;
+mod questions;
 mod queue_growth;
 mod queues;
 mod quotas;

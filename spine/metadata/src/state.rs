@@ -483,6 +483,7 @@ impl MetadataState {
                     results_topic: String::new(),
                     message_size_max: 0,
                     kafka_settings: Vec::new(),
+                    answer_schema: String::new(),
                     ..jobs.clone()
                 });
                 if TopicClass::of(&missing[missing.len() - 1].name) != class {

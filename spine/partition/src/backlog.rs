@@ -10,7 +10,8 @@ use super::{Replica, circuits::Circuits, depths::QueueDepth, log::read_ahead::re
 
 /// A leader's view of its partition's unfinished work.
 pub struct Backlog {
-    /// Jobs topics: one for each group, or one with an empty name if there is no group.
+    /// Jobs topics: one for each group, or one with an empty name if there is no group. Questions wait for no worker,
+    /// and have none.
     pub queues: Vec<QueueDepth>,
     /// Only for jobs topics.
     pub scheduled_count: Option<u64>,
@@ -67,7 +68,7 @@ pub struct ConsumerOffsets {
 impl Backlog {
     pub(super) async fn of(replica: &Replica, circuits: &Circuits) -> Self {
         let retained = retained(replica);
-        let mut queues = depths(replica, &retained);
+        let mut queues = if replica.topic.has_questions() { Vec::new() } else { depths(replica, &retained) };
         if queues.len() > 1 {
             queues.retain(|depth| !depth.group.is_empty());
         }

@@ -28,12 +28,8 @@ impl Planner<'_> {
         let exclusive = self.files.objects.topics.get(name).is_some_and(|topic| topic.config.exclusive);
         let config = wire::TopicConfig { exclusive, ..Default::default() };
         let fields = |queue| write::topic(&Topic { config: config.clone(), queue, ..Topic::default() });
-        let action = Action::ConfigureQueue(wire::ConfigureQueue {
-            answer_schema: String::new(),
-            topic: name.to_owned(),
-            change: Some(change),
-            task: None,
-        });
+        let request = wire::ConfigureQueue { topic: name.to_owned(), change: Some(change), ..Default::default() };
+        let action = Action::ConfigureQueue(request);
         self.push_if_changed(Step::new(Id::new(Kind::Topic, name), action, Some(fields(current)), fields(after)))
     }
 

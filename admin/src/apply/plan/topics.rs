@@ -52,6 +52,7 @@ impl Planner<'_> {
             }
             // More partitions may need the higher concurrency first.
             self.queue(&topic.config.name, wire::QueueSettingsChange { large_payloads: None, ..topic.queue })?;
+            self.answer_schema(&topic.config)?;
             self.alter(topic).await?;
             // Last, so that a shorter old retention is never applied strictly.
             self.strict_retention(&topic.config.name, topic.strict_retention)?;
@@ -108,6 +109,7 @@ impl Planner<'_> {
         let old = &current.config;
         let new = &mut wanted.config;
         new.replication = old.replication;
+        new.answer_schema.clone_from(&old.answer_schema);
         if new.partitions == 0 {
             new.partitions = old.partitions;
         }
@@ -190,6 +192,19 @@ impl Planner<'_> {
             ..Default::default()
         });
         self.push_if_changed(Step::new(id, action, Some(write::topic(&current)), write::topic(&wanted)))
+    }
+
+    /// Keeps the schema unless it is declared, since the code of a question also sets it.
+    fn answer_schema(&mut self, wanted: &wire::TopicConfig) -> Result<(), Error> {
+        let Some(current) = self.topic(&wanted.name).filter(|_| wanted.has_questions()) else { return Ok(()) };
+        let fields = |it: &wire::TopicConfig| write::present([("answer_schema", write::non_empty(&it.answer_schema))]);
+        let action = Action::ConfigureQueue(wire::ConfigureQueue {
+            topic: wanted.name.clone(),
+            answer_schema: wanted.answer_schema.clone(),
+            ..Default::default()
+        });
+        let id = Id::new(Kind::Topic, &wanted.name);
+        self.push_if_changed(Step::new(id, action, Some(fields(&current.config)), fields(wanted)))
     }
 
     /// Keeps the Kafka settings unless they are declared. Declared ones must agree with the native settings.

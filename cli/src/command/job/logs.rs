@@ -4,11 +4,13 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use arqon_replay::Replay;
-use arqon_sdk::wire::JobReport;
-use serde_json::json;
+use arqon_sdk::wire::{ErrorCode, JobReport};
+use arqon_sdk::{Event, JobEventKind, JobHandle, JobOutcome};
+use serde_json::{Value, json};
 use tokio::{select, time::sleep};
 
-use super::{JobArgs, escaped, progress_document, progress_text};
+use super::{JobArgs, escaped, position, progress_document, progress_text};
+use crate::command::consume::event_document;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output};
@@ -21,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub struct LogsArgs {
     #[command(flatten)]
     job: JobArgs,
-    /// Keep printing until the job has ended
+    /// Keep printing until the job and those that it hands over to have ended
     #[arg(long, short)]
     follow: bool,
     /// Print the job's attempts in this replay instead of the live ones; NAME@NUMBER also works for a deleted replay
@@ -29,7 +31,7 @@ pub struct LogsArgs {
     replay: Option<String>,
     #[command(flatten)]
     connect: ConnectControl,
-    /// Print one JSON document per report
+    /// Print one JSON document per event
     #[arg(long)]
     json: bool,
 }
@@ -40,28 +42,56 @@ pub struct LogsArgs {
 /// There is no such job, or the cluster is unreachable or rejects the request.
 pub async fn logs(args: LogsArgs) -> Result<(), Failure> {
     let (_, job) = args.job.open(&args.connect.connect).await?;
+    let mut printer = Printer { is_json: args.json, job: position(&job).to_string(), delivery: None };
+    let print = async {
+        if args.follow && args.replay.is_none() && follow_pipeline(&job, &mut printer).await? {
+            return Ok(());
+        }
+        print_log(&job, &args, &mut printer).await
+    };
+    select! {
+        printed = print => printed,
+        closed = output::wait_closed() => Err(closed),
+    }
+}
+
+/// Returns `false`, before any report, if the token may not read the job's results.
+async fn follow_pipeline(job: &JobHandle, printer: &mut Printer) -> Result<bool, Failure> {
+    let mut events = job.events(None);
+    let mut is_first = true;
+    let mut has_printed = false;
+    loop {
+        let event = match events.next().await {
+            Ok(Some(event)) => event,
+            Ok(None) => return Ok(true),
+            Err(error) if error.code() == Some(ErrorCode::AuthorizationDenied) => {
+                if has_printed {
+                    eprintln!("arqon: cannot follow the pipeline further: {error}");
+                }
+                return Ok(has_printed);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let (topic, partition, offset) = event.position.step();
+        printer.job = format!("{topic}/{partition}/{offset}");
+        // The first event announces the job itself.
+        if !std::mem::take(&mut is_first) {
+            has_printed = true;
+            printer.event(event.kind).await?;
+        }
+    }
+}
+
+/// Prints the reports of this job alone.
+async fn print_log(job: &JobHandle, args: &LogsArgs, printer: &mut Printer) -> Result<(), Failure> {
     let mut log = job.log(args.follow).await?;
     if let Some(name) = &args.replay {
         log = log.of_replay(replay_id(&args.connect, name, job.location().0).await?);
     }
-    let mut delivery = None;
     loop {
-        let next = select! {
-            next = log.next() => next,
-            closed = output::wait_closed() => return Err(closed),
-        };
-        match next {
+        match log.next().await {
             Ok(None) => return Ok(()),
-            Ok(Some(report)) if args.json => print_document(&report)?,
-            Ok(Some(report)) => {
-                let current = Some((report.group.clone(), report.delivery));
-                if std::mem::replace(&mut delivery, current) != delivery {
-                    let worker = escaped(&report.worker);
-                    let time = format_time(report.time_ms);
-                    eprintln!("--- attempt {} by {worker} of group {}, {time}", report.attempt, report.group);
-                }
-                print_text(report).await?;
-            }
+            Ok(Some(report)) => printer.report(report).await?,
             Err(error) if args.follow && error.is_transient() => {
                 eprintln!("arqon: {error}; retrying");
                 sleep(RETRY_PAUSE).await;
@@ -69,6 +99,71 @@ pub async fn logs(args: LogsArgs) -> Result<(), Failure> {
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+struct Printer {
+    is_json: bool,
+    /// The step that the events belong to.
+    job: String,
+    /// The group and delivery of that step's last report.
+    delivery: Option<(String, u32)>,
+}
+
+impl Printer {
+    async fn event(&mut self, kind: JobEventKind) -> Result<(), Failure> {
+        let (mut document, text) = match kind {
+            JobEventKind::Report(report) => return self.report(*report).await,
+            JobEventKind::Step => {
+                self.delivery = None;
+                (json!({ "event": "step" }), format!("step {}", self.job))
+            }
+            JobEventKind::Item(item) => (
+                json!({ "event": "item", "item": serde_json::from_slice::<Value>(&item).unwrap_or_default() }),
+                format!("item: {}", String::from_utf8_lossy(&item)),
+            ),
+            JobEventKind::Restart => {
+                (json!({ "event": "restart" }), "the job has started over; discard its items so far".to_owned())
+            }
+            JobEventKind::End(outcome) => ending(&outcome),
+        };
+        if !self.is_json {
+            eprintln!("--- {}", escaped(&text));
+            return Ok(());
+        }
+        // A reader that expects only reports finds an empty one.
+        document["log"] = json!("");
+        document["log_full"] = json!(false);
+        document["progress"] = Value::Null;
+        document["job"] = json!(self.job);
+        output::json(&document)
+    }
+
+    async fn report(&mut self, report: JobReport) -> Result<(), Failure> {
+        if self.is_json {
+            return print_document(&self.job, &report);
+        }
+        let current = Some((report.group.clone(), report.delivery));
+        if std::mem::replace(&mut self.delivery, current) != self.delivery {
+            let worker = escaped(&report.worker);
+            let time = format_time(report.time_ms);
+            eprintln!("--- attempt {} by {worker} of group {}, {time}", report.attempt, report.group);
+        }
+        print_text(report).await
+    }
+}
+
+/// The end of a pipeline, as a document and as text.
+fn ending(outcome: &JobOutcome) -> (Value, String) {
+    let result = outcome.result();
+    let name = result.map(|result| result.outcome().as_str());
+    let error = result.and_then(Event::job_error);
+    let text = match (name, &error) {
+        (Some(name), Some(error)) => format!("{name}: {error}"),
+        (Some(name), None) => name.to_owned(),
+        (None, _) if *outcome == JobOutcome::Settled => "done".to_owned(),
+        (None, _) => "ended, outcome unknown".to_owned(),
+    };
+    (json!({ "event": "end", "outcome": name, "error": error, "result": result.map(event_document) }), text)
 }
 
 async fn replay_id(connect: &ConnectControl, name: &str, topic: &str) -> Result<String, Failure> {
@@ -102,8 +197,10 @@ async fn print_text(report: JobReport) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_document(report: &JobReport) -> Result<(), Failure> {
+fn print_document(job: &str, report: &JobReport) -> Result<(), Failure> {
     output::json(&json!({
+        "event": "report",
+        "job": job,
         "time_ms": report.time_ms,
         "group": report.group,
         "attempt": report.attempt,

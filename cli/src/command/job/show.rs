@@ -95,7 +95,9 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
             "{asked} is the same job: a duplicate with the same job ID, or the copy written when it came due"
         ))?;
     }
-    if let Some(wait) = last.wait.as_ref().filter(|wait| wait.reason() != WaitReason::Delay) {
+    if let Some(wait) =
+        last.wait.as_ref().filter(|wait| ![WaitReason::Delay, WaitReason::Answer].contains(&wait.reason()))
+    {
         output::line(format_args!("why it waits: {}", escaped(&wait.message)))?;
     }
     known.groups.iter().try_for_each(|group| print_group(&known, group, own_result))?;
@@ -108,6 +110,9 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     }
     if let Some(retry_job) = &retry.retry_job {
         output::line(format_args!("retried as {retry_job}"))?;
+    }
+    if let Some(subject) = result.and_then(answered_by) {
+        output::line(format_args!("answered by {}", escaped(subject)))?;
     }
     match result {
         Some(result) if result.payload.len() > PAYLOAD_SIZE_MAX => {
@@ -158,6 +163,12 @@ fn failure(result: &Event) -> Option<Outcome> {
     Some(result.outcome()).filter(|outcome| !outcome.is_success())
 }
 
+/// Who has answered, if this is an answer. Any other successful result has the group of its worker.
+fn answered_by(result: &Event) -> Option<&str> {
+    let cause = result.cause.as_ref().filter(|cause| cause.group.is_empty() && result.outcome().is_success())?;
+    Some(&*cause.operator_id).filter(|subject| !subject.is_empty())
+}
+
 fn name(state: JobState) -> &'static str {
     match state {
         JobState::Gone => "gone",
@@ -179,6 +190,9 @@ fn state_text(job: &JobDescription, end: Option<&JobOutcome>) -> String {
         JobState::Scheduled => format!("scheduled for {}", format_time(job.due_ms)),
         JobState::Waiting if job.groups.iter().any(|group| group.awaits_key) => {
             "waiting for an earlier job with the same key".to_owned()
+        }
+        JobState::Waiting if job.wait.as_ref().is_some_and(|wait| wait.reason() == WaitReason::Answer) => {
+            "waiting for an answer".to_owned()
         }
         JobState::Waiting => "waiting for a worker".to_owned(),
         JobState::Running => "running".to_owned(),
@@ -264,6 +278,7 @@ fn document(job: &JobDescription, last: &JobDescription, result: Option<&Event>,
         "wait": last.wait.as_ref().map(wait_document),
         "groups": groups,
         "outcome": result.map(|result| result.outcome().as_str()),
+        "answered_by": result.and_then(answered_by),
         "dead_letter": retry.dead_letter.as_ref().map(ToString::to_string),
         "retry_of": job.retry_of.map(run),
         "latest_run": job.latest_run.map(run),

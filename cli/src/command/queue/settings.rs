@@ -1,11 +1,14 @@
 //! `arqon queue set`.
 
+use std::path::PathBuf;
+
 use arqon_admin::quantity::{format_rate, parse_concurrency, parse_rate};
+use arqon_admin::schemas::read_definition;
 use arqon_proto::wire::{QueueSettings, QueueSettingsChange, Rate};
 use serde_json::{Value, json};
 
 use crate::connect::Connect;
-use crate::{Failure, change, output};
+use crate::{Failure, change, files, output};
 
 /// Arguments of `arqon queue set`.
 #[derive(Clone, Debug, clap::Args)]
@@ -51,6 +54,9 @@ pub struct SetArgs {
     /// Raise the limit of 10000000 job ids that each partition accepts in a day, to 20000000 at most
     #[arg(long, value_name = "N")]
     job_ids: Option<u32>,
+    /// Queues of questions: replace the JSON Schema of the answers, also for open questions; - for standard input
+    #[arg(long, value_name = "FILE")]
+    answer_schema: Option<PathBuf>,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -80,15 +86,24 @@ pub async fn set(args: SetArgs) -> Result<(), Failure> {
         require_idempotence,
         job_ids: args.job_ids,
     };
+    let answer_schema = args.answer_schema.map(|file| files::read_input(&file, read_definition)).transpose()?;
     let client = args.connect.client().await?;
     let before = client.queue_settings(&topic).await?;
-    let only_shows = request == QueueSettingsChange::default();
-    let after = if only_shows { before } else { client.configure_queue(&topic, request).await? };
-    if args.json {
-        return change::json(json!({ "topic": topic, "queue": document(&after) }), Some(after != before));
+    let mut is_schema_changed = false;
+    if let Some(schema) = &answer_schema {
+        is_schema_changed = client.describe_topic(&topic).await?.answer_schema != *schema;
+        client.set_answer_schema(&topic, schema).await?;
     }
-    let text = format!("{topic}: {}", text(&after).unwrap_or_else(|| "no limits".to_owned()));
-    if after == before && !only_shows { change::unchanged(text) } else { output::line(text) }
+    let keeps_settings = request == QueueSettingsChange::default();
+    let after = if keeps_settings { before } else { client.configure_queue(&topic, request).await? };
+    let is_changed = after != before || is_schema_changed;
+    if args.json {
+        return change::json(json!({ "topic": topic, "queue": document(&after) }), Some(is_changed));
+    }
+    let only_shows = keeps_settings && answer_schema.is_none();
+    let schema = answer_schema.map(|schema| format!(", answer schema {schema}")).unwrap_or_default();
+    let text = format!("{topic}: {}{schema}", text(&after).unwrap_or_else(|| "no limits".to_owned()));
+    if is_changed || only_shows { output::line(text) } else { change::unchanged(text) }
 }
 
 /// The settings that differ from the default, if any.

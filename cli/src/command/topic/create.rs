@@ -1,15 +1,16 @@
 //! `arqon topic create`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use arqon_admin::quantity::parse_message_size;
+use arqon_admin::{quantity::parse_message_size, schemas::read_definition};
 use arqon_proto::{Compression, limits::RETENTION_MS_DEFAULT, quantity::parse_size, wire};
 
 use super::compaction::{self, CompactionArgs};
 use super::{UnprocessedJobs, description, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
-use crate::{Failure, output};
+use crate::{Failure, files, output};
 
 /// Arguments of `arqon topic create`.
 #[derive(Clone, Debug, clap::Args)]
@@ -64,6 +65,9 @@ pub struct CreateArgs {
     /// For hardware: lease one job at a time, over all groups and replays; the topic has one partition
     #[arg(long)]
     exclusive: bool,
+    /// Make the jobs questions for `arqon job answer`, whose answers must fit this JSON Schema; - for standard input
+    #[arg(long, value_name = "FILE")]
+    answer_schema: Option<PathBuf>,
     /// Topic for the results of these jobs, ending in .results or .features [default: X.results for X.jobs]
     #[arg(long, value_name = "TOPIC", default_value = "", hide_default_value = true)]
     results: String,
@@ -90,6 +94,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     if let Some(flag) = args.compaction.first().filter(|_| !args.compact) {
         return Err(Failure::usage(format!("{flag} needs --compact")));
     }
+    let answer_schema = args.answer_schema.map(|file| files::read_input(&file, read_definition)).transpose()?;
     let mut control = args.connect.control().await?;
     let replication = match args.replication {
         Some(replication) => replication,
@@ -112,6 +117,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         attempts_max: args.attempts_max.unwrap_or(0),
         artifacts_of: args.artifacts_of,
         exclusive: args.exclusive,
+        answer_schema: answer_schema.unwrap_or_default(),
         keep_key_order: args.keep_key_order,
         compression: args.compression.map_or(0, Compression::number),
         message_size_max: args.max_message_size.unwrap_or(0),
@@ -142,6 +148,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     ))?;
     compaction::print_settings(&topic)?;
     super::print_message_size(&topic)?;
+    super::print_answer_schema(&topic)?;
     if topic.class == "jobs" && !topic.results_topic.is_empty() {
         output::line(format_args!("results go to {}, and dead letters to {}.dead", topic.results_topic, topic.topic))?;
     }

@@ -109,6 +109,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     super::print_key_order(&topic)?;
     super::print_compression(&topic)?;
     super::print_message_size(&topic)?;
+    super::print_answer_schema(&topic)?;
     if topic.partitioner() != wire::Partitioner::of_new_topic(!topic.artifacts_of.is_empty()) {
         output::line(format_args!("partitioner: {}", topic.partitioner().name()))?;
     }

@@ -37,6 +37,8 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
                 topic.topic.clone(),
                 if topic.exclusive {
                     format!("{},exclusive", topic.class)
+                } else if topic.has_questions() {
+                    format!("{},questions", topic.class)
                 } else if topic.compaction.is_some() {
                     format!("{},compacted", topic.class)
                 } else {

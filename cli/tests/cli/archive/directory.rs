@@ -10,6 +10,7 @@ use super::{TIMEOUT, checksums, configure, files, wait_for_backup};
 use crate::composing::connect;
 use crate::outcomes::{one, text};
 use crate::permissions::token;
+use crate::questions;
 use crate::running::{Cluster, Role, arqon, eventually, fail, run, succeed};
 use crate::steps::{step, take};
 
@@ -91,6 +92,32 @@ fn an_undeleted_queue_keeps_its_promotion() {
     text(&cluster, &format!("topic undelete a.jobs --from {backup} --yes"), "");
     assert_eq!(promotions(), before);
     cluster.stop();
+}
+
+#[test]
+fn questions_and_their_joins_survive_an_undelete_and_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let old = prepare(folder.path(), "old");
+    let new = prepare(folder.path(), "new");
+    let cluster = Cluster::start(1, &old);
+    questions::ask(&cluster);
+    let backup = folder.path().join("backup").display().to_string();
+    text(&cluster, &format!("cluster backup --to {backup}"), "");
+    let check = |cluster: &Cluster| {
+        assert_eq!(one(cluster, "job show ask.jobs/0/0")["answered_by"], "admin");
+        questions::answer_the_rest(cluster);
+    };
+    for queue in ["pay.jobs", "ask.jobs"] {
+        text(&cluster, &format!("topic delete {queue} --all --yes"), "");
+    }
+    for queue in ["ask.jobs", "pay.jobs"] {
+        text(&cluster, &format!("topic undelete {queue} --from {backup} --yes"), "");
+    }
+    check(&cluster);
+    cluster.kill();
+
+    succeed(&mut restore(&new, &backup), b"");
+    check(&Cluster::start(1, &new));
 }
 
 /// The first step is only in the archive, and the second is stored just before the backup.

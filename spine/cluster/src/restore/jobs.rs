@@ -81,7 +81,8 @@ pub(super) fn settle(
         settle_done(state, group, &done, start);
         apply_to_jobs(state, JobsCommand { cancelled: cancelled.iter().collect(), ..Default::default() });
     }
-    let unknown_count = if config.exclusive || config.attempts_max == 1 { end_open(cluster, tail, state) } else { 0 };
+    let runs_once = config.exclusive || (config.attempts_max == 1 && !config.has_questions());
+    let unknown_count = if runs_once { end_open(cluster, tail, state) } else { 0 };
     for (group, _) in &groups {
         let ranges = ranges_of(state.queue(group).into_iter().flat_map(leases));
         let expire = wire::QueueExpire { ranges, unstarted: true, reason: reason(cluster), crashed: false };

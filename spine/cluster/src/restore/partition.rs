@@ -213,7 +213,8 @@ impl<'a> Restoring<'a> {
     }
 }
 
-/// Drops the edges and replays, which were deleted with the topic, and pauses a queue. Returns a warning, if there is one.
+/// Drops the edges and replays, which were deleted with the topic, and pauses a queue that has workers. Returns a warning,
+/// if there is one.
 fn prepare_for_live_cluster(tail: &Tail, state: &mut wire::PartitionState, recoveries: u32) -> Option<String> {
     state.edges.clear();
     state.queues.retain(|queue| !queue.group.starts_with(REPLAY_GROUP));
@@ -221,7 +222,7 @@ fn prepare_for_live_cluster(tail: &Tail, state: &mut wire::PartitionState, recov
         // A worker may hold a lease from an earlier restore of the same backup.
         queue.queue_id = xxh3_64_with_seed(&queue.queue_id.to_le_bytes(), recoveries.into()).max(1);
     }
-    if tail.topic.config.class != TopicClass::Jobs.name() {
+    if tail.topic.config.class != TopicClass::Jobs.name() || tail.topic.config.has_questions() {
         return None;
     }
     let paused = &mut state.jobs.get_or_insert_default().paused;

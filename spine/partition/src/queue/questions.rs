@@ -35,7 +35,10 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) fn open(replica: &Replica) -> RoaringTreemap {
     let mut open = RoaringTreemap::new();
     open.insert_range(replica.log_start().0..replica.group.readable().borrow().next_offset.0);
-    open - replica.machine.lock().state.jobs().parked()
+    let state = &replica.machine.lock().state;
+    // A topic restore writes the questions that had ended as settled.
+    state.settled_jobs().remove_from(&mut open);
+    open - state.jobs().parked()
 }
 
 /// See [`wire::AnswerJob`].

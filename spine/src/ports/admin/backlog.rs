@@ -69,6 +69,7 @@ async fn measure(statuses: &PartitionStatuses, query: &str) -> Result<GroupBackl
     if topic.config.class != TopicClass::Jobs.name() {
         return Err(invalid("topic", format_args!("topic {name:?} is not a jobs topic, so it has no backlog")));
     }
+    topic.config.require_workers().map_err(|problem| invalid("topic", problem))?;
     let leaders = statuses.leader_statuses(&topic).await;
     let count = topic.partitions.len();
     let missing_count = topic.partitions.len() - leaders.len();

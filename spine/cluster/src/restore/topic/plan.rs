@@ -90,7 +90,9 @@ impl TopicBackup {
                 warnings.extend(self.lost_promotions(name));
             }
             // An exclusive queue has a warning of its own.
-            if !queue.config.exclusive {
+            if queue.config.has_questions() {
+                warnings.push(format!("the questions of {name} that were answered after the backup are open again"));
+            } else if !queue.config.exclusive {
                 warnings.push(format!(
                     "{name} returns paused, because its open jobs may have run after the backup; cancel those that must \
                      not run again, then run `arqon queue resume {name}`"
