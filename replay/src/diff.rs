@@ -16,14 +16,14 @@ use std::path::Path;
 
 use arqon_admin::{Control, Error, Progress, ProgressFn, format_time, read_text};
 use arqon_compare::{About, JobDifference, Jobs, ReasonKind, Rules, StepReport, Summary};
-use arqon_proto::wire::ReplayPhase;
+use arqon_proto::{TopicClass, wire::ReplayPhase};
 use arqon_sdk::Client;
 
 pub use self::tally::{Found, StepCoverage};
 pub(crate) use self::tally::{Producer, Reference, Tally};
 use super::inputs::Inputs;
 use super::live::{LiveVersions, require_results};
-use super::pipeline::{Action, Plan, Selection, Shape, Trials};
+use super::pipeline::{Action, NotRun, Plan, Selection, Shape, Trials};
 use super::skipped::skipped_jobs;
 use super::{Replay, list_operators, task_of};
 
@@ -254,7 +254,14 @@ fn one_step(Replay { spec, .. }: &Replay, baseline: Option<&Replay>) -> Plan {
 fn step_reports(plan: &Plan, steps: &BTreeMap<String, StepCoverage>) -> Vec<StepReport> {
     let report = |(topic, step): (&String, &StepCoverage)| StepReport {
         topic: topic.clone(),
-        action: plan.steps.get(topic).map_or_else(|| "read by edges".to_owned(), ToString::to_string),
+        action: match plan.steps.get(topic) {
+            Some(action) => action.to_string(),
+            // Only a question is followed although its queue is not in the plan.
+            None if TopicClass::of(topic) == TopicClass::Jobs => {
+                Action::Recorded { reason: NotRun::Question }.to_string()
+            }
+            None => "read by edges".to_owned(),
+        },
         jobs: step.run_count,
         diverged: step.diverged_count,
     };

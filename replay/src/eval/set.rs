@@ -13,7 +13,7 @@ use super::artifacts::{Artifacts, Uploader};
 use super::format::{HEADER_FILE, Header};
 use super::reader::{Reader, read_header};
 use crate::Replay;
-use crate::pipeline::{self, Case, Edges, Plan, Shape};
+use crate::pipeline::{self, Case, Edges, NotRun, Plan, Shape};
 
 /// An evaluation set on disk.
 #[derive(Debug)]
@@ -63,9 +63,15 @@ impl Set {
             let attempts_max = self.header.attempts_max.get(topic).copied();
             let results_topic = Some(queue.results_topic.clone()).filter(|name| !name.is_empty());
             let options = QueueOptions { results_topic, ..Default::default() };
-            if client.describe_topic(topic).await.is_err() {
-                client.create_queue(topic, TopicOptions { attempts_max, ..Default::default() }, options).await?;
-            }
+            let common = TopicOptions { attempts_max, ..Default::default() };
+            match client.describe_topic(topic).await {
+                Ok(known) => known,
+                // The answers are in the set, so any schema will do.
+                Err(_) if queue.not_run == Some(NotRun::Question) => {
+                    client.create_question_queue(topic, common, "{}").await?
+                }
+                Err(_) => client.create_queue(topic, common, options).await?,
+            };
             // A task does this only for a queue that it creates itself.
             let change = QueueSettingsChange { large_payloads: Some(true), ..Default::default() };
             client.configure_queue(topic, change).await?;

@@ -26,6 +26,8 @@ use crate::{Replay, list_operators};
 pub enum NotRun {
     #[serde(rename = "exclusive")]
     Exclusive,
+    #[serde(rename = "question")]
+    Question,
     #[serde(rename = "not replay_safe")]
     NotReplaySafe,
     /// By an option of the command, or of the one that saved the set.
@@ -94,7 +96,8 @@ pub struct Queue {
 
 impl Queue {
     pub(crate) fn of(topic: &TopicDescription) -> Self {
-        let not_run = topic.exclusive.then_some(NotRun::Exclusive);
+        let not_run =
+            topic.exclusive.then_some(NotRun::Exclusive).or(topic.has_questions().then_some(NotRun::Question));
         Self { results_topic: topic.results_topic.clone(), not_run, ..Self::default() }
     }
 
@@ -358,7 +361,8 @@ mod tests {
 
     #[test]
     fn every_stored_reason_is_read_and_shown() {
-        for text in ["exclusive", "not replay_safe", "--recorded", "not part of this version", "a paid API"] {
+        for text in ["exclusive", "question", "not replay_safe", "--recorded", "not part of this version", "a paid API"]
+        {
             let reason: NotRun = serde_json::from_value(text.into()).unwrap();
             assert_eq!(reason.to_string(), text);
             assert_eq!(matches!(reason, NotRun::Other(_)), text == "a paid API");

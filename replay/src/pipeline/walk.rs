@@ -21,7 +21,7 @@ use super::case::{ASSUMED_HEADER, STEP_COUNT_MAX, TRACE_SIZE_MAX, empty_result};
 use super::plan::{Operator, Side};
 use super::recordings::{self, NewRun, recording_for};
 use super::runner::OpenCase;
-use super::{Action, NotRun, Step, Trace, Via};
+use super::{Action, NotRun, Queue, Step, Trace, Via};
 
 /// On the result of a replayed follow-up that did not read its replayed members. It may have read the live ones.
 pub const MEMBERS_UNREAD_HEADER: &str = "arqonbus-members-unread";
@@ -310,8 +310,13 @@ impl Walk<'_> {
             (None, Some(Action::Recorded { reason })) => reason,
             (None, Some(Action::Run { .. })) => &NotRun::NotInVersion,
             (None, None) if self.is_job(visit) => {
-                let reason = format!("{topic} is not in the replay's plan; pass --operator {topic}=NAME@VERSION");
-                return Err(Stop::Unjudged(reason));
+                // No worker announces a question that only the new version asks.
+                let queue = Box::pin(Queue::describe(&self.case.runner.client, &topic)).await.map_err(Stop::Failed)?;
+                if queue.is_none_or(|queue| queue.not_run != Some(NotRun::Question)) {
+                    let reason = format!("{topic} is not in the replay's plan; pass --operator {topic}=NAME@VERSION");
+                    return Err(Stop::Unjudged(reason));
+                }
+                &NotRun::Question
             }
             (None, None) => return Ok(()),
         };

@@ -90,6 +90,8 @@ impl MetadataState {
         let earlier = self.promotions().filter(|(of, it)| *of == tenant && has_same_topic_and_operator(it, promotion));
         let message = if topic.config.class != TopicClass::Jobs.name() {
             format!("topic {name:?} is not a jobs topic")
+        } else if let Err(problem) = topic.config.require_workers() {
+            problem
         } else if topic.config.exclusive {
             format!("{name} is an exclusive queue, and a rollback cannot undo a pulse; promote without a canary")
         } else if promotion.retires.contains(&promotion.version) {

@@ -210,6 +210,10 @@ impl MetadataState {
         if source.config.class != TopicClass::Jobs.name() && !spec.is_pipeline() {
             return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
+        // A pipeline may start at a question, whose recorded answer it uses.
+        if !spec.is_pipeline() {
+            source.config.require_workers().map_err(|problem| invalid("source", problem))?;
+        }
         self.check_replay_counts(&spec)?;
         if spec.is_pipeline() || spec.is_child() {
             let replay = ReplayState { created_ms: time_ms, request_id, ..Default::default() };
@@ -290,6 +294,7 @@ impl MetadataState {
                 exclusive: false,
                 results_topic: String::new(),
                 kafka_settings: Vec::new(),
+                answer_schema: String::new(),
                 ..(*source.config).clone()
             };
             let replication = self.inherited_replication(&source.config);
