@@ -6,6 +6,7 @@ import { request as http, type IncomingMessage } from "node:http";
 import { request as https } from "node:https";
 import { connect } from "node:net";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -78,6 +79,30 @@ async function submitBook(text: string, state: string): Promise<string> {
   const path = `/queues/${position.replace("/", "/jobs/")}`;
   await until<Job>(path, (job) => job.pipeline?.state === state);
   return path;
+}
+
+type Message = Partial<Record<"id" | "event" | "data", string>>;
+
+/** Opens the event stream of a job. `until` returns the messages up to the next one of that name, or to the last. */
+async function follow(position: string, headers: Record<string, string> = {}, origin = cluster.up.console_url) {
+  const url = `${origin}/api/v1/queues/${position.replace("/", "/jobs/")}/events`;
+  const request = http(url, { headers: { authorization: `Bearer ${cluster.up.token}`, ...headers } }).end();
+  const [response] = (await once(request, "response")) as [IncomingMessage];
+  const lines = createInterface(response)[Symbol.asyncIterator]();
+  const until = async (name?: string): Promise<Message[]> => {
+    const messages: Message[] = [];
+    for (let message: Message = {}, line; !(line = await lines.next()).done;) {
+      const [, field, value] = /^(\w+): (.*)/.exec(line.value) ?? [];
+      if (field) message = { ...message, [field]: value };
+      if (field || !message.event) continue;
+      contract.checkEvent(message.event, JSON.parse(message.data ?? ""));
+      messages.push(message);
+      if (message.event === name) break;
+      message = {};
+    }
+    return messages;
+  };
+  return { response, until };
 }
 
 before(async () => {
@@ -172,6 +197,113 @@ test("a submission that waits gets its 202 when the console stops", async () => 
   child.kill("SIGTERM");
   const { status, body } = await waiting;
   assert.deepEqual([status, (JSON.parse(body) as Job).position], [202, "stopped.jobs/0/0"]);
+});
+
+test("events follow a handover and a restart, and resume after any id without a gap or a repeat", async () => {
+  cluster.app("writer", "1");
+  await untilVersion("writer@1", ({ queues }) => queues.filter((queue) => queue.workers > 0).length === 2);
+  const gate = join(cluster.directory, "gate");
+  const { position } = await call<Job>("POST", "/queues/outline.jobs/jobs", { gate });
+  const live = await follow(position);
+  const { "content-type": type, "cache-control": caching, "x-accel-buffering": buffering } = live.response.headers;
+  assert.deepEqual([type, caching, buffering], ["text/event-stream", "no-store, no-transform", "no"]);
+  const seen = await live.until("item");
+  writeFileSync(`${gate}.fail`, "");
+  seen.push(...(await live.until("item")));
+  const resumed = await follow(position, { "last-event-id": seen.at(-1)?.id ?? "" });
+  const resumedAt = seen.length;
+  writeFileSync(`${gate}.finish`, "");
+  seen.push(...(await live.until()));
+
+  const isReport = ({ event }: Message) => event === "log" || event === "progress";
+  assert.deepEqual(
+    seen.filter((it) => !isReport(it)).map(({ event, data }) => /"item":(.*)}$/.exec(data ?? "")?.[1] ?? event),
+    ["step", "step", '"stale"', "restart", '"<b>one</b>\\n"', "18446744073709551615", "end"],
+  );
+  assert.match(String(seen.filter(isReport).map(({ data }) => data)), /drafting.*half/);
+  assert.equal((JSON.parse(seen.at(-1)?.data ?? "") as Schemas["JobEvents"]["end"])?.state, "succeeded");
+  assert.deepEqual(await resumed.until(), seen.slice(resumedAt));
+
+  // A late reader is spared the items of the failed attempt.
+  const late = await (await follow(position)).until();
+  assert.deepEqual(late.filter(({ event }) => event === "item").length, 2);
+  for (const [index, { id, event }] of late.entries()) {
+    if (!id) continue;
+    const { response, until } = await follow(position, { "last-event-id": id });
+    assert.deepEqual([response.statusCode, await until()], [event === "end" ? 204 : 200, late.slice(index + 1)]);
+  }
+  assert.equal((await call("GET", "/queues/outline.jobs/jobs/0/0/events?after=7")).http, 400);
+  assert.equal((await call("GET", "/queues/outline.jobs/jobs/0/99/events")).http, 404);
+  const blind = await cluster.token("blind", ["read:outline.jobs"]);
+  assert.equal((await call("GET", "/queues/outline.jobs/jobs/0/0/events", undefined, blind)).http, 403);
+});
+
+test("event streams are limited, leave room for requests, and end with their token or the console", async () => {
+  await cluster.arqon(["topic", "create", "idle.jobs"]);
+  const { position } = await call<Job>("POST", "/queues/idle.jobs/jobs", "{}");
+  const [listen, server] = await cluster.console(["--listen", "127.0.0.1:0"]);
+  const origin = `http://${listen}`;
+  const revoked = await follow(
+    position,
+    { authorization: `Bearer ${await cluster.token("guest", ["read:*"])}` },
+    origin,
+  );
+  const streams = await Promise.all(Array.from({ length: 511 }, () => follow(position, {}, origin)));
+  assert.equal((await follow(position, {}, origin)).response.statusCode, 429);
+  const authorization = `Bearer ${cluster.up.token}`;
+  assert.equal((await raw(`${origin}/api/v1/queues/upper.jobs/jobs?wait=10s`, "POST", { authorization })).status, 200);
+
+  await cluster.arqon(["token", "revoke", "--subject", "guest"]);
+  assert.match((await revoked.until()).at(-1)?.data ?? "", /revoked/);
+  server.kill("SIGTERM");
+  for (const { response, until } of streams)
+    assert.deepEqual([(await until()).map(({ event }) => event), response.complete], [["step"], true]);
+});
+
+test("the first valid answer to a question is stored under its subject", async () => {
+  const { position } = await call<Job>("POST", "/queues/review.jobs/jobs?id=essay", { text: "Hello" });
+  const listed = () => call<Output<"/queues/{topic}/questions">>("GET", "/queues/review.jobs/questions");
+  const { questions, answer_schema } = await listed();
+  assert.deepEqual(
+    questions.map((it) => [it.position, it.job_id, it.input.payload]),
+    [[position, "essay", '{"text":"Hello"}']],
+  );
+  assert.match(JSON.stringify(answer_schema), /casual/);
+
+  const path = "/queues/review.jobs/jobs/0/0";
+  const review = { approved: true, tone: "formal", words: 1, tags: [] };
+  const [ada, grace] = await Promise.all(["ada", "grace"].map((name) => cluster.token(name, ["answer:review.jobs"])));
+  const asker = await cluster.token("asker", ["publish:review.jobs", "read:*"]);
+  assert.equal((await call("POST", `${path}/answer`, review, asker)).http, 403);
+  for (const wrong of [{ ...review, approved: "yes" }, "{", ""])
+    assert.equal((await call("POST", `${path}/answer`, wrong, ada)).http, 400);
+  assert.deepEqual(await call("POST", `${path}/answer`, review, ada), { answered_by: "ada", warnings: [], http: 200 });
+  const second = await call("POST", `${path}/answer`, review, grace);
+  assert.deepEqual([second.http, second.message.endsWith("answered by ada")], [409, true]);
+  const job = await call<Job>("GET", path);
+  assert.deepEqual([job.state, job.answered_by, (await listed()).questions], ["succeeded", "ada", []]);
+});
+
+test("another origin may submit, follow and answer jobs, with a bearer token and no cookie", async () => {
+  const { console_url, token } = cluster.up;
+  const [authorization, cookie] = [`Bearer ${token}`, `arqon_token_${new URL(console_url).port}=${token}`];
+  const send = async (method: string, path: string, headers: Record<string, string>) => {
+    const response = await raw(`${console_url}/api/v1${path}`, method, { origin: "https://shop.example", ...headers });
+    assert.equal(response.headers["access-control-allow-credentials"], undefined);
+    return [response.status, response.headers["access-control-allow-origin"]];
+  };
+  for (const { id, method: lower, path } of contract.operations) {
+    const method = lower.toUpperCase();
+    const filled = path.replace("{topic}", "missing.jobs").replace(/{\w+}/g, "0");
+    const isShared = ["submitJob", "followJob", "listQuestions", "answerQuestion"].includes(id);
+    const refused = [403, undefined];
+    const preflight = await send("OPTIONS", filled, { "access-control-request-method": method });
+    assert.deepEqual(preflight, isShared ? [204, "*"] : refused, id);
+    assert.deepEqual(await send(method, filled, { authorization }), isShared ? [404, "*"] : refused, id);
+    assert.deepEqual(await send(method, filled, { cookie }), refused, id);
+    assert.deepEqual(await send(method, filled, { cookie, authorization }), refused, id);
+  }
+  assert.equal((await send("GET", "/queues/review.jobs/questions", { authorization, host: "shop.example" }))[0], 421);
 });
 
 test("a script can set every direct job option", async () => {

@@ -23,6 +23,11 @@ export class Contract {
     return new Contract((await (await fetch(`${url}/api/v1/openapi.json`)).json()) as Description);
   }
 
+  checkEvent(name: string, data: unknown): void {
+    const isValid = this.ajv.validate(`api#/components/schemas/JobEvents/properties/${name}`, data);
+    assert.ok(isValid, `${name}: ${this.ajv.errorsText()}`);
+  }
+
   check(method: string, url: string, status: number, body: unknown): void {
     const path = new URL(url).pathname.replace(/.*\/api\/v1/, "");
     const operation = this.operations.find(

@@ -19,6 +19,9 @@ const VIEWS = [
   "jobs/train.jobs",
   "jobs/train.jobs?tab=dead-letters",
   "jobs/train.jobs/0/0",
+  "jobs/outline.jobs/0/0",
+  "jobs/review.jobs",
+  "jobs/review.jobs/0/1",
   "lineage/train.jobs/0/0",
   "schedules",
   "topics",
@@ -261,6 +264,59 @@ task("a job shows its recorded steps as text, and a retry can reuse them", async
   await confirm("Retry");
   await see("reused", steps);
   await page.getByText("arqonbus-rerun-steps").waitFor({ state: "attached" });
+});
+
+task("a job shows the log, progress and items of a later step live, and discards those of a restart", async () => {
+  const gate = join(cluster.directory, "gate");
+  await cluster.arqon(["topic", "create", "outline.jobs"]);
+  await cluster.arqon(["publish", "outline.jobs"], JSON.stringify({ gate }));
+  cluster.app("writer", "1");
+  await open("jobs/outline.jobs/0/0");
+  const items = page.locator(".items pre");
+  await see('"stale"', items);
+  writeFileSync(`${gate}.fail`, "");
+  for (const text of ["drafting", "1 of 2 · half", "<b>one</b>"]) await see(text);
+  writeFileSync(`${gate}.finish`, "");
+  await see("Items: 2");
+  assert.equal(await items.textContent(), '"<b>one</b>\\n"\n18446744073709551615\n');
+
+  const blind = await signIn(cluster.up.console_url, await cluster.token("blind", ["read:draft.jobs"]));
+  await open("jobs/draft.jobs/0/0", blind);
+  await see("drafting", blind);
+  await blind.close();
+});
+
+task("a user answers a question with a form, and reads why an answer is refused", async () => {
+  await cluster.arqon(
+    ["publish", "review.jobs"],
+    lines(2, () => ({ text: MARKUP })),
+  );
+  await open("");
+  await see("questions", page.getByRole("row", { name: "review.jobs" }));
+  assert.equal(await page.getByText("review.jobs has").count(), 0);
+  await open("jobs/review.jobs");
+  await see("2 open questions");
+  await page.getByRole("region", { name: "Open questions" }).getByRole("link", { name: "0/0" }).click();
+  await page.getByLabel("Approved").selectOption("No");
+  await page.getByLabel("Tone").selectOption("casual");
+  await page.getByLabel("Tags, as JSON").fill('["short"]');
+  for (const [words, refusal] of [
+    ["many", "must be a number"],
+    ["1.5", "integer"],
+  ] as const) {
+    await page.getByLabel("Words").fill(words);
+    await press("Send answer");
+    await see(refusal, page.getByRole("alert"));
+  }
+  await page.getByLabel("Words").fill("9007199254740993");
+  await press("Send answer");
+  await see("Answered by");
+  assert.equal(
+    await cluster.arqon(["consume", "review.results", "--from", "earliest", "--limit", "1"]),
+    '{"approved":false,"tone":"casual","words":9007199254740993,"tags":["short"]}',
+  );
+  await open("jobs/review.jobs");
+  await see("1 open question");
 });
 
 task("a dropped dead letter cannot be retried, and Back closes a dialog", async () => {

@@ -8,7 +8,7 @@ export interface Loading<T> {
   error?: ApiError;
 }
 
-const RETRY_MS = 2_000;
+export const RETRY_MS = 2_000;
 /** A request is not repeated before this multiple of its duration, which bounds the load that an open page causes. */
 const IDLE_FACTOR = 4;
 

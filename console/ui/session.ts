@@ -4,7 +4,7 @@ import { useContext } from "preact/hooks";
 import type { Output } from "./api";
 
 export type Session = Output<"/session">;
-type Verb = "publish" | "read" | "admin";
+type Verb = "publish" | "read" | "answer" | "admin";
 
 export const SessionContext = createContext<Session | undefined>(undefined);
 

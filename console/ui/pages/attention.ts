@@ -48,7 +48,7 @@ export function topicFindings({ topic, refuses, queue }: Schemas["TopicStatistic
     [dead, "bad", `${topic} has ${counted(dead, "dead letter")}`, link(`jobs/${topic}`, { tab: "dead-letters" })],
     [isPaused, "warn", `${topic} is paused, with ${counted(ready, "job")} waiting`, topicLink(topic)],
     [
-      !isPaused && ready && queue?.running === "0",
+      !isPaused && ready && queue?.running === "0" && !queue.has_questions,
       "warn",
       `${topic} has ${counted(ready, "job")} waiting and none running`,
       link(`jobs/${topic}`, { state: "waiting" }),

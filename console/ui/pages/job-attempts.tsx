@@ -1,12 +1,13 @@
-/** The attempts of a job, with their logs. */
+/** The attempts of a job and of its later steps, with their logs and items. */
 import type { JSX } from "preact";
-import { useLayoutEffect, useRef } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { get, type Position, type Schemas } from "../api";
 import { Card } from "../components/layout";
 import { Loaded } from "../components/states";
-import { Badge, JobProgress } from "../components/values";
-import { timestamp } from "../format";
-import { useLoad } from "../polling";
+import { Badge, JobProgress, PositionLink } from "../components/values";
+import { follow, type JobEvent } from "../events";
+import { count, timestamp } from "../format";
+import { useLoad, useTask, type Loading } from "../polling";
 
 interface Attempt {
   group: string;
@@ -15,6 +16,21 @@ interface Attempt {
   timeMs?: string;
   log: string;
   isFull?: boolean;
+  progress?: Schemas["Progress"];
+}
+
+interface Step {
+  attempts: Map<string, Attempt>;
+  /** A line of JSON for each. */
+  items: string;
+  itemCount: number;
+}
+
+interface Output {
+  /** By position, in the order of the pipeline. */
+  steps: Map<string, Step>;
+  hasEnded: boolean;
+  warnings: string[];
 }
 
 interface Log {
@@ -26,10 +42,73 @@ interface Log {
 }
 
 const ATTEMPT_COUNT_MAX = 20;
+const LATER_STEP_COUNT_MAX = 20;
 /** Only the end of a longer log is kept. */
 const LOG_SIZE_MAX = 256 << 10;
 // eslint-disable-next-line no-control-regex -- terminal colour codes
 const ESCAPES = /\x1b\[[\d;?]*[a-zA-Z]/g;
+
+function addReport(
+  attempts: Map<string, Attempt>,
+  { group, attempt, worker, time_ms }: Omit<Schemas["OfAttempt"], "job">,
+  { log = "", isFull, progress }: Partial<Attempt>,
+): void {
+  const key = `${group}/${attempt}`;
+  const known = attempts.get(key) ?? { group, attempt, worker, timeMs: time_ms, log: "" };
+  attempts.set(key, {
+    ...known,
+    log: (known.log + log).slice(-LOG_SIZE_MAX),
+    isFull: known.isFull === true || isFull,
+    progress: progress ?? known.progress,
+  });
+  for (const key of [...attempts.keys()].slice(0, -ATTEMPT_COUNT_MAX)) attempts.delete(key);
+}
+
+function addEvent(output: Output, { name, data, text }: JobEvent): void {
+  if (name === "failure") return;
+  const step = output.steps.get(data.job) ?? { attempts: new Map<string, Attempt>(), items: "", itemCount: 0 };
+  output.steps.set(data.job, step);
+  switch (name) {
+    case "step":
+      for (const position of [...output.steps.keys()].slice(1, -LATER_STEP_COUNT_MAX)) output.steps.delete(position);
+      break;
+    case "log": {
+      addReport(step.attempts, data, { log: data.text, isFull: data.full });
+      return;
+    }
+    case "progress": {
+      addReport(step.attempts, data, { progress: data });
+      return;
+    }
+    case "item":
+      step.items = `${step.items}${text.slice(0, -1).replace(/^.*?"item":/, "")}\n`.slice(-LOG_SIZE_MAX);
+      step.itemCount++;
+      break;
+    case "restart":
+      Object.assign(step, { items: "", itemCount: 0 });
+      break;
+    case "end":
+      output.hasEnded = true;
+  }
+}
+
+/** Follows the job's events. It starts again if a retry has given the pipeline another `lastStep` since its end. */
+function useOutput(job: Position, lastStep = ""): Loading<Output> {
+  const [state, setState] = useState<Loading<Output>>({});
+  const [retriedStep, setRetriedStep] = useState("");
+  const isOutdated = lastStep !== "" && state.data?.hasEnded === true && !state.data.steps.has(lastStep);
+  useEffect(() => {
+    if (isOutdated) setRetriedStep(lastStep);
+  }, [isOutdated, lastStep]);
+  useTask(retriedStep, (signal) => {
+    const output: Output = { steps: new Map(), hasEnded: false, warnings: [] };
+    return follow(job, signal, (events, error) => {
+      for (const event of events) addEvent(output, event);
+      setState({ data: output.steps.size > 0 ? output : undefined, error });
+    });
+  });
+  return state;
+}
 
 async function readMore(log: Log, job: Position, replay: string | undefined, signal: AbortSignal): Promise<Log> {
   const page = await get(
@@ -37,21 +116,18 @@ async function readMore(log: Log, job: Position, replay: string | undefined, sig
     { ...job, replay, cursor: log.cursor },
     signal,
   );
-  for (const { group, attempt, worker, time_ms, ...report } of page.reports) {
-    const key = `${group}/${attempt}`;
-    const known = log.attempts.get(key) ?? { group, attempt, worker, timeMs: time_ms, log: "" };
-    log.attempts.set(key, {
-      ...known,
-      log: (known.log + report.log).slice(-LOG_SIZE_MAX),
-      isFull: known.isFull ?? (report.log_full || undefined),
-    });
-  }
-  for (const key of [...log.attempts.keys()].slice(0, -ATTEMPT_COUNT_MAX)) log.attempts.delete(key);
+  for (const report of page.reports) addReport(log.attempts, report, { log: report.log, isFull: report.log_full });
   return { ...Object.assign(log, { cursor: page.cursor, delayMs: page.ended ? Infinity : page.at_end ? 1_000 : 0 }) };
 }
 
 /** Shows text as a terminal would, and follows its end unless the user has scrolled up. */
-function LogText({ text }: { text: string }): JSX.Element {
+function LogText({
+  text,
+  whole = "`arqon job logs` prints all of it.",
+}: {
+  text: string;
+  whole?: string;
+}): JSX.Element {
   const [element, isAtEnd] = [useRef<HTMLPreElement>(null), useRef(true)];
   useLayoutEffect(() => {
     if (element.current && isAtEnd.current) element.current.scrollTop = element.current.scrollHeight;
@@ -69,16 +145,17 @@ function LogText({ text }: { text: string }): JSX.Element {
         (isAtEnd.current = log.scrollHeight - log.scrollTop - log.clientHeight < 20)
       }
     >
-      {text.length === LOG_SIZE_MAX && "[Earlier output is not shown. `arqon job logs` prints all of it.]\n"}
+      {text.length === LOG_SIZE_MAX && `[Earlier output is not shown. ${whole}]\n`}
       {lines.join("\n")}
     </pre>
   );
 }
 
-function useLog(job: Position, replay?: string) {
+/** Polls for a log that the event stream does not offer. */
+function useLog(job: Position, replay?: string, isNeeded = true) {
   const log = useRef<Log>({ attempts: new Map(), cursor: "0", delayMs: 0, warnings: [] }).current;
   return useLoad(
-    "log",
+    isNeeded ? "log" : null,
     (signal) => readMore(log, job, replay, signal),
     ({ delayMs }) => delayMs,
   );
@@ -96,9 +173,68 @@ export function stateOf({ state, pipeline }: Schemas["Job"]): string {
   return state === "done" ? "ended, outcome unknown" : state;
 }
 
+function AttemptRow({
+  attempt: { group, attempt, worker, timeMs, log, isFull, progress },
+  state,
+  isOpen,
+  showsGroup,
+}: {
+  attempt: Attempt;
+  state?: string;
+  isOpen: boolean;
+  showsGroup?: boolean;
+}): JSX.Element {
+  return (
+    <details open={isOpen} class="attempt">
+      <summary>
+        <strong>Attempt {attempt}</strong>
+        {state && <Badge state={state} />}
+        <span class="muted grow clip">
+          {[worker, showsGroup && `group ${group}`, timeMs && timestamp(timeMs).slice(0, 19)]
+            .filter(Boolean)
+            .join(" · ")}
+        </span>
+      </summary>
+      <div class="stack">
+        {state === "running" && progress && <JobProgress progress={progress} />}
+        {log ? <LogText text={log} /> : <p class="muted">No log output.</p>}
+        {isFull && <p class="muted">The log reached its limit; later output was dropped.</p>}
+      </div>
+    </details>
+  );
+}
+
+function Items({ step }: { step?: Step }): JSX.Element | null {
+  if (!step?.itemCount) return null;
+  return (
+    <div class="attempt stack items">
+      <strong>Items: {count(step.itemCount)}</strong>
+      <LogText text={step.items} whole="The job's result has all items." />
+    </div>
+  );
+}
+
+/** `state` is that of its latest attempt, if it is known. */
+function LaterStep({ position, step, state }: { position: string; step: Step; state?: string }): JSX.Element | null {
+  if (step.attempts.size === 0 && step.itemCount === 0) return null;
+  return (
+    <Card title="Later step" aside={<PositionLink position={position} />} flush>
+      {[...step.attempts].toReversed().map(([key, attempt], index) => (
+        <AttemptRow key={key} attempt={attempt} state={index === 0 ? state : undefined} isOpen={index === 0} />
+      ))}
+      <Items step={step} />
+    </Card>
+  );
+}
+
 export function Attempts({ at, job }: { at: Position; job: Schemas["Job"] }): JSX.Element {
-  const log = useLog(at);
-  const attempts = new Map(log.data?.attempts);
+  const lastStep = job.pipeline?.last_step;
+  const output = useOutput(at, lastStep?.position);
+  // The events need permission to read the results, and the log does not.
+  const isRefused = output.error?.status === 403;
+  const log = useLog(at, undefined, isRefused);
+  const [[, own] = [], ...later] = output.data?.steps ?? [];
+  const attempts = new Map(own?.attempts ?? log.data?.attempts);
   const groups = job.status?.groups ?? [];
   const cause = (job.handover ?? job.result)?.cause;
   // An attempt that logged nothing is known only from the job's state or its result.
@@ -117,7 +253,8 @@ export function Attempts({ at, job }: { at: Position; job: Schemas["Job"] }): JS
     (one, other) => one.group.localeCompare(other.group) || other.attempt - one.attempt,
   );
   const hasGroups = all.some(({ group }) => group !== all[0]?.group);
-  const row = ({ group, attempt, worker, timeMs, log, isFull }: Attempt): JSX.Element => {
+  const row = (one: Attempt): JSX.Element => {
+    const { group, attempt } = one;
     const status = groups.find((other) => other.group === group);
     const isLast = all.find((other) => other.group === group)?.attempt === attempt;
     const state =
@@ -129,37 +266,39 @@ export function Attempts({ at, job }: { at: Position; job: Schemas["Job"] }): JS
             ? "ended"
             : stateOf(job);
     return (
-      <details key={`${group}/${attempt}`} open={isLast} class="attempt">
-        <summary>
-          <strong>Attempt {attempt}</strong>
-          <Badge state={state} />
-          <span class="muted grow clip">
-            {[worker, hasGroups && `group ${group}`, timeMs && timestamp(timeMs).slice(0, 19)]
-              .filter(Boolean)
-              .join(" · ")}
-          </span>
-        </summary>
-        <div class="stack">
-          {state === "running" && status?.progress && <JobProgress progress={status.progress} />}
-          {log ? <LogText text={log} /> : <p class="muted">No log output.</p>}
-          {isFull && <p class="muted">The log reached its limit; later output was dropped.</p>}
-        </div>
-      </details>
+      <AttemptRow
+        key={`${group}/${attempt}`}
+        attempt={{ ...one, progress: one.progress ?? status?.progress }}
+        state={state}
+        isOpen={isLast}
+        showsGroup={hasGroups}
+      />
     );
   };
   return (
-    <Card title="Attempts and logs" flush>
-      <Loaded from={log}>
-        {() =>
-          all.length > 0 ? (
-            all.map(row)
-          ) : (
-            <p class="card-body muted">
-              {job.ended && !job.result ? "No attempt has logged anything." : "No worker has started this job."}
-            </p>
-          )
-        }
-      </Loaded>
-    </Card>
+    <>
+      <Card title="Attempts and logs" flush>
+        <Loaded<{ warnings: string[] }> from={isRefused ? log : output}>
+          {() =>
+            all.length > 0 ? (
+              all.map(row)
+            ) : (
+              <p class="card-body muted">
+                {job.ended && !job.result ? "No attempt has logged anything." : "No worker has started this job."}
+              </p>
+            )
+          }
+        </Loaded>
+        <Items step={own} />
+      </Card>
+      {later.map(([position, step]) => (
+        <LaterStep
+          key={position}
+          position={position}
+          step={step}
+          state={position === lastStep?.position ? lastStep.state : undefined}
+        />
+      ))}
+    </>
   );
 }

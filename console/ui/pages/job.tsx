@@ -16,6 +16,7 @@ import { causeLink, Headers } from "./event";
 import { Attempts, stateOf } from "./job-attempts";
 import { finalState, Timeline } from "./job-pipeline";
 import { RecordedSteps } from "./job-steps";
+import { AnswerForm } from "./questions";
 
 const PATH = "/queues/{topic}/jobs/{partition}/{offset}";
 const RERUN_STEPS: [Schemas["RerunSteps"], string][] = [
@@ -69,7 +70,8 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
             Expires: time(status?.expires_ms),
             Took: run_us && duration(Number(run_us) / 1_000),
             "Retry of": retry_of && <PositionLink position={retry_of} />,
-            "Ended by": result?.cause && producerOf(result.cause),
+            "Answered by": job.answered_by,
+            "Ended by": !job.answered_by && result?.cause && producerOf(result.cause),
             Priority: status?.priority || undefined,
             Needs: status?.needs.join(", "),
             Schema: input?.schema,
@@ -181,9 +183,10 @@ export function Job({ position }: { position: string }): JSX.Element {
   const at = parsePosition(position);
   const loading = useGet(PATH, at, pollMs);
   const [job, can] = [loading.data, useCan()];
+  const isQuestion = (job?.answer_schema ?? null) !== null;
   const hasEnded = Boolean(job?.ended) || Boolean(job?.handover);
   const steps = useLoad(
-    job ? `${position} ${hasEnded}` : null,
+    job && !isQuestion ? `${position} ${hasEnded}` : null,
     (signal) => get(`${PATH}/steps`, at, signal),
     hasEnded ? Infinity : 1_000,
   );
@@ -217,9 +220,9 @@ export function Job({ position }: { position: string }): JSX.Element {
             {steps.error?.status !== 403 && (steps.data ?? steps.error) && (
               <Loaded from={steps}>{(steps) => <RecordedSteps steps={steps} />}</Loaded>
             )}
-            <Attempts at={at} job={job} />
+            {!isQuestion && <Attempts at={at} job={job} />}
             <div class="columns">
-              <Card title="Input">
+              <Card title={isQuestion ? "Question" : "Input"}>
                 {job.input ? (
                   <div class="stack">
                     <Payload event={job.input} />
@@ -230,19 +233,22 @@ export function Job({ position }: { position: string }): JSX.Element {
                 )}
               </Card>
               <Card
-                title={job.pipeline ? "Result of the last step" : "Result"}
+                title={isQuestion ? "Answer" : job.pipeline ? "Result of the last step" : "Result"}
                 aside={job.result && <PositionLink position={job.result.position} />}
               >
-                {job.result ? (
-                  <div class="stack">
-                    <Payload event={job.result} />
-                    <Headers event={job.result} />
-                  </div>
-                ) : (
-                  <p class="muted">
-                    {job.ended ? "There is no result that your token can read." : "The job has not ended."}
-                  </p>
-                )}
+                <div class="stack">
+                  {isQuestion && <AnswerForm at={at} job={job} />}
+                  {job.result ? (
+                    <>
+                      <Payload event={job.result} />
+                      <Headers event={job.result} />
+                    </>
+                  ) : job.ended ? (
+                    <p class="muted">There is no result that your token can read.</p>
+                  ) : (
+                    !isQuestion && <p class="muted">The job has not ended.</p>
+                  )}
+                </div>
               </Card>
             </div>
           </>

@@ -113,7 +113,7 @@ export function Overview(): JSX.Element {
         <Stat
           label="Backlog"
           href={link("jobs", { sort: "Waiting" })}
-          value={topics && count(sum(queues, (row) => row.queue?.ready))}
+          value={topics && count(sum(queues, ({ queue }) => (queue?.has_questions ? 0 : queue?.ready)))}
           note={topics && `jobs waiting, ${count(sum(queues, (row) => row.queue?.running))} running`}
         />
         <Stat

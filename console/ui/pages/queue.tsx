@@ -16,6 +16,7 @@ import { current, link, linkWith } from "../router";
 import { useCan } from "../session";
 import { DeadLetters } from "./dead-letters";
 import { finalState } from "./job-pipeline";
+import { OpenQuestions } from "./questions";
 import { PauseQueues } from "./queues";
 
 type Filter = Pick<Schemas["Selection"], "state" | "id" | "key" | "worker" | "since" | "where" | "pipeline">;
@@ -273,9 +274,11 @@ export function Queue({ topic }: { topic: string }): JSX.Element {
         )
       }
       about={
-        queue
-          ? `${count(queue.ready)} waiting, ${count(queue.running)} running, ${count(queue.scheduled)} scheduled`
-          : "\u00a0"
+        queue?.has_questions
+          ? counted(queue.ready, "open question")
+          : queue
+            ? `${count(queue.ready)} waiting, ${count(queue.running)} running, ${count(queue.scheduled)} scheduled`
+            : "\u00a0"
       }
       actions={
         <>
@@ -289,18 +292,33 @@ export function Queue({ topic }: { topic: string }): JSX.Element {
         label="Queue"
         selected={tab}
         href={(tab) => link(`jobs/${topic}`, { tab })}
-        tabs={[
-          ["", "Jobs"],
-          [
-            "dead-letters",
-            <>
-              Dead letters{" "}
-              {Number(queue?.dead_letters) > 0 && <span class="badge tone-bad">{count(queue?.dead_letters ?? 0)}</span>}
-            </>,
-          ],
-        ]}
+        tabs={
+          queue?.has_questions
+            ? [
+                ["", "Open questions"],
+                ["all", "All questions"],
+              ]
+            : [
+                ["", "Jobs"],
+                [
+                  "dead-letters",
+                  <>
+                    Dead letters{" "}
+                    {Number(queue?.dead_letters) > 0 && (
+                      <span class="badge tone-bad">{count(queue?.dead_letters ?? 0)}</span>
+                    )}
+                  </>,
+                ],
+              ]
+        }
       />
-      {tab === "dead-letters" ? <DeadLetters topic={topic} /> : <Jobs topic={topic} />}
+      {tab === "dead-letters" ? (
+        <DeadLetters topic={topic} />
+      ) : queue?.has_questions && !tab ? (
+        <OpenQuestions topic={topic} />
+      ) : (
+        <Jobs topic={topic} />
+      )}
     </Page>
   );
 }

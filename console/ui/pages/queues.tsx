@@ -54,6 +54,7 @@ export function QueueTable({ rows, window, limit }: { rows: Row[]; window: strin
           cell: ({ topic, queue }) => (
             <>
               <a href={link(`jobs/${topic}`)}>{topic}</a> {Boolean(queue?.paused.length) && <Badge state="paused" />}
+              {queue?.has_questions && <Badge state="questions" />}
             </>
           ),
         },
@@ -123,7 +124,7 @@ export function PauseQueues({ rows, isOne }: { rows: Row[]; isOne?: boolean }): 
       )}
       {command(
         "pause",
-        allowed.filter((row) => !row.queue?.paused.includes("")),
+        allowed.filter((row) => !row.queue?.paused.includes("") && !row.queue?.has_questions),
       )}
     </>
   );

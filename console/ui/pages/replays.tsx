@@ -21,7 +21,9 @@ async function askToStart(mayReplay: (topic: string) => boolean): Promise<void> 
   const [{ topics }, listed] = await Promise.all([get("/topics", {}), get("/operators", {}).catch(() => undefined)]);
   const live =
     listed?.operators.flatMap(({ registration, live }) => (registration && live ? [registration] : [])) ?? [];
-  const queues = topics.filter((row) => row.class === "jobs" && mayReplay(row.topic)).map((row) => row.topic);
+  const queues = topics
+    .filter((row) => row.class === "jobs" && !row.has_questions && mayReplay(row.topic))
+    .map((row) => row.topic);
   const operators = [...new Set(live.map((it) => `${nameOf(it)}@${it.version}`))].sort();
   const run = async ({ source = "", operator = "", allow_effects, ...rest }: Values): Promise<void> => {
     const started = await post("/replays", { ...rest, source, operator, allow_effects: Boolean(allow_effects) });

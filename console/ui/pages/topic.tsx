@@ -72,7 +72,7 @@ function Partitions({
               "Tombstone retention": topic.compaction && duration(topic.compaction.tombstone_ms),
               Partitioner: topic.partitioner === "PARTITIONER_MURMUR2" && "murmur2",
               Compression: [undefined, "lz4", "zstd"][topic.compression],
-              Attempts: isQueue(topic.topic) && topic.attempts_max,
+              Attempts: isQueue(topic.topic) && !topic.answer_schema && topic.attempts_max,
               Results: topic.results_topic && <a href={link(`topics/${topic.results_topic}`)}>{topic.results_topic}</a>,
               Exclusive: topic.exclusive && "one job at a time",
               "Require silence":
@@ -89,6 +89,13 @@ function Partitions({
           />
         </Card>
       </div>
+      {topic.answer_schema && (
+        <Card title="Schema of the answers">
+          <pre class="code" tabIndex={0}>
+            {indented(topic.answer_schema)}
+          </pre>
+        </Card>
+      )}
       {topic.schemas.length > 0 && (
         <Card title="Schemas">
           {topic.schemas.map(({ name, definition }, index) => (
@@ -184,7 +191,7 @@ export function Topic({ topic }: { topic: string }): JSX.Element {
         tabs={[
           ["", "Events"],
           ["partitions", "Partitions"],
-          ["groups", "Groups"],
+          ...(description?.answer_schema ? [] : [["groups", "Groups"] satisfies [string, string]]),
         ]}
       />
       {tab === "" ? (
@@ -192,7 +199,7 @@ export function Topic({ topic }: { topic: string }): JSX.Element {
       ) : (
         <Loaded from={status}>
           {() =>
-            tab === "partitions" && description ? (
+            description && (tab === "partitions" || description.answer_schema) ? (
               <Partitions topic={description} leaders={leaders} />
             ) : isQueue(topic) ? (
               <WorkerGroups topic={topic} leaders={leaders} />
