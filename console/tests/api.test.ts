@@ -239,8 +239,8 @@ test("events follow a handover and a restart, and resume after any id without a 
 });
 
 test("event streams are limited, leave room for requests, and end with their token or the console", async () => {
-  await cluster.arqon(["topic", "create", "idle.jobs"]);
-  const { position } = await call<Job>("POST", "/queues/idle.jobs/jobs", "{}");
+  await cluster.arqon(["topic", "create", "watched.jobs"]);
+  const { position } = await call<Job>("POST", "/queues/watched.jobs/jobs", "{}");
   const [listen, server] = await cluster.console(["--listen", "127.0.0.1:0"]);
   const origin = `http://${listen}`;
   const revoked = await follow(
