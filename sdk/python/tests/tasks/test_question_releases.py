@@ -88,6 +88,19 @@ def test_the_old_version_retires_while_a_question_is_open_and_the_new_one_contin
     assert [step["version"] for step in shown["pipeline"]["steps"]] == ["1", "2", "2"]
 
 
+def test_a_canary_is_promoted_while_its_pipelines_wait_for_answers(desk):
+    app, _ = go_live(desk, 4, 0)
+    desk.start("2", refunds(desk.name))
+    desk.write_file('[canary]\nshare = "50%"\nmax_latency_ratio = 1e6\ntimeout = "1ms"')
+    assert desk.release("2")[0] == 1
+    app.review.map(range(100), progress=False)
+    wait_until(lambda: len(app.approve.pending()) == 100)
+    desk.write_file('[canary]\nshare = "50%"\nmax_latency_ratio = 1e6\ntimeout = "60s"')
+    code, document = desk.release("2")
+    assert code == 0, document
+    wait_until(lambda: desk.status("1")["phase"] == "retired")
+
+
 @pytest.mark.parametrize(
     ("change", "expected"),
     [

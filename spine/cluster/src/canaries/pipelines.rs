@@ -37,6 +37,10 @@ impl OpenPipeline {
         self.trail.as_ref().and_then(|trail| trail.state()).unwrap_or(PipelineState::Open)
     }
 
+    fn awaits_answer(&self) -> bool {
+        self.trail.as_ref().and_then(Trail::last).is_some_and(|step| step.awaits_answer)
+    }
+
     /// Whether other pipelines may end in the same step.
     fn is_shared(&self) -> bool {
         self.trail.as_ref().and_then(|trail| trail.describe().steps.pop()).is_none_or(|step| step.shared)
@@ -206,6 +210,8 @@ impl Pipelines {
                 let counts = &mut self.counts[usize::from(open.is_canary)];
                 let last = open.last_result();
                 let (has_failed, score) = match open.state() {
+                    // An answer may take days. The job that gets it counts on its own queue.
+                    PipelineState::Open if open.awaits_answer() => (false, None),
                     PipelineState::Open => return true,
                     // Cancelling a canary's stuck pipelines must not make it look healthy.
                     PipelineState::Cancelled | PipelineState::Unknown => {
