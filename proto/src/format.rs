@@ -101,4 +101,5 @@ features! {
     20  RecordedSteps      "The recorded steps and checkpoints of jobs."
     20  ManyReplays        "A tenant may store the replays of several releases of an app with the most queues."
     20  Questions          "Queues whose jobs are answered instead of leased."
+    20  PackedJson         "Large payloads whose arrays are stored as their bytes."
 }

@@ -116,7 +116,11 @@ impl Client {
 
     fn with_router(router: Arc<Router>) -> Self {
         Self {
-            session: Session::new(router, |router, event| Box::pin(large_payload::resolve(router, event))),
+            session: Session::new(
+                router,
+                |router, event| Box::pin(large_payload::resolve(router, event)),
+                |router, event| Box::pin(large_payload::resolve_for_job(router, event)),
+            ),
             heartbeat: Arc::default(),
         }
     }

@@ -1,42 +1,83 @@
 //! Payloads above the size limit, which travel as artifacts on queues that have opted in.
 //!
 //! The stored event has an empty payload. `arqonbus-large-payload` names the artifact, and `arqonbus-artifacts` lists
-//! it so that it is retained with the event.
+//! it so that it is retained with the event. The artifact may be [packed](crate::packed), and is then read as JSON.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use crate::{
+    error::Error,
+    event::{Event, NewEvent},
+    packed::PACKED_HEADER,
+    transport::router::Router,
+};
 
 #[cfg(feature = "artifacts")]
-pub(crate) use self::with_artifacts::{renew_artifacts, resolve, store};
+pub(crate) use self::with_artifacts::{renew_artifacts, resolve_packed, store};
 #[cfg(not(feature = "artifacts"))]
-pub(crate) use self::without_artifacts::{renew_artifacts, resolve, store};
+pub(crate) use self::without_artifacts::{renew_artifacts, resolve_packed, store};
+
+/// The inverse of [`store`]. Other events are returned unchanged.
+pub(crate) async fn resolve(router: Arc<Router>, event: Event) -> Result<Event, Error> {
+    resolve_packed(router, event).await.and_then(with_json)
+}
+
+/// Like [`resolve`], for a job or a result that the application awaits. See [`crate::Client::keep_payloads_packed`].
+pub(crate) async fn resolve_for_job(router: Arc<Router>, event: Event) -> Result<Event, Error> {
+    let keeps_packed = router.keeps_packed.load(Ordering::Relaxed);
+    resolve_packed(router, event).await.and_then(|event| if keeps_packed { Ok(event) } else { with_json(event) })
+}
+
+fn with_json(mut event: Event) -> Result<Event, Error> {
+    if let Some(packed) = event.packed_payload() {
+        event.payload = packed.json()?.into();
+        event.headers.remove(PACKED_HEADER);
+    }
+    Ok(event)
+}
+
+/// The event with JSON instead of a packed payload.
+pub(crate) fn unpacked(mut event: NewEvent) -> Result<NewEvent, Error> {
+    if let Some(packed) = event.packed_payload() {
+        event.payload = packed.json()?.into();
+        event.headers.retain(|(name, _)| name != PACKED_HEADER);
+    }
+    Ok(event)
+}
 
 #[cfg(feature = "artifacts")]
 mod with_artifacts {
     use std::sync::Arc;
 
-    use arqon_proto::{ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER, named_artifacts};
+    use arqon_proto::{ARTIFACTS_HEADER, Feature, LARGE_PAYLOAD_HEADER, named_artifacts};
     use ring::digest::{SHA256, digest};
 
     use crate::{
         artifacts::{Artifact, ArtifactReader, ArtifactWriter, REUSE_AGE_MS_MAX, now_ms, topic::ArtifactTopic},
         error::Error,
         event::{Event, NewEvent, check_large_size},
+        packed::{PACKED_HEADER, Packed},
         session::Session,
         transport::router::Router,
     };
 
     /// Moves the payload of a job for `topic` to an artifact. Equal content is uploaded once.
     pub(crate) async fn store(session: Session, topic: Arc<str>, mut job: NewEvent) -> Result<NewEvent, Error> {
-        let payload = std::mem::take(&mut job.payload);
-        check_large_size(payload.len() as u64)?;
+        check_large_size(job.payload.len() as u64)?;
         let artifacts = ArtifactTopic::open(&session, &topic).await?;
+        // Clients of an earlier release may still be running.
+        if artifacts.format < Feature::PackedJson.format() {
+            job = super::unpacked(job)?;
+        } else if job.packed_payload().is_none() && Packed::has_magic(&job.payload) {
+            job.payload = Packed::new(job.payload, Vec::new(), |_, _| Ok::<_, Error>(()))?.encoded().clone();
+        }
+        job.headers.retain(|(name, _)| name != PACKED_HEADER);
+        let payload = std::mem::take(&mut job.payload);
         let mut sha256 = [0; 32];
         sha256.copy_from_slice(digest(&SHA256, &payload).as_ref());
         let artifact = match artifacts.find_sealed(&sha256, REUSE_AGE_MS_MAX).await? {
             Some(known) => known,
-            None => {
-                let mut writer = ArtifactWriter::open(artifacts).await?;
-                writer.write(&payload).await?;
-                writer.finish().await?
-            }
+            None => ArtifactWriter::open(artifacts).await?.write_whole(payload, sha256).await?,
         };
         Ok(job.header(LARGE_PAYLOAD_HEADER, artifact.to_string()).artifact(&artifact))
     }
@@ -52,8 +93,8 @@ mod with_artifacts {
         Ok(payload)
     }
 
-    /// The inverse of [`store`]. Other events are returned unchanged.
-    pub(crate) async fn resolve(router: Arc<Router>, mut event: Event) -> Result<Event, Error> {
+    /// Like [`super::resolve`], but a packed payload stays packed.
+    pub(crate) async fn resolve_packed(router: Arc<Router>, mut event: Event) -> Result<Event, Error> {
         let Some(name) = event.headers.remove(LARGE_PAYLOAD_HEADER) else { return Ok(event) };
         let payload = download(router, &name).await.map_err(|mut error| {
             if let Error::Server { message: text, .. } | Error::Invalid { reason: text, .. } = &mut error {
@@ -69,7 +110,12 @@ mod with_artifacts {
         if !attached.is_empty() {
             event.headers.insert(ARTIFACTS_HEADER.to_owned(), attached.join(" "));
         }
-        Ok(Event { payload: payload.into(), ..event })
+        let payload = bytes::Bytes::from(payload);
+        if Packed::has_magic(&payload) {
+            Packed::decode(payload.clone())?;
+            event.headers.insert(PACKED_HEADER.to_owned(), "true".to_owned());
+        }
+        Ok(Event { payload, ..event })
     }
 
     /// Copies the artifacts of an earlier job that are too old to attach to a new one.
@@ -117,7 +163,7 @@ mod without_artifacts {
         Err(unsupported())
     }
 
-    pub(crate) async fn resolve(_: Arc<Router>, event: Event) -> Result<Event, Error> {
+    pub(crate) async fn resolve_packed(_: Arc<Router>, event: Event) -> Result<Event, Error> {
         if event.headers.contains_key(arqon_proto::LARGE_PAYLOAD_HEADER) { Err(unsupported()) } else { Ok(event) }
     }
 

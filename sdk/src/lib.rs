@@ -59,6 +59,7 @@ mod large_payload;
 mod limits;
 mod options;
 mod output_file;
+mod packed;
 mod producer;
 mod session;
 mod silence;
@@ -114,6 +115,8 @@ pub use limits::LARGE_PAYLOAD_SIZE_MAX;
 pub use options::Options;
 #[doc(hidden)]
 pub use output_file::OutputFile;
+#[doc(hidden)]
+pub use packed::{PACKED_HEADER, Packed, Part};
 pub use producer::{
     Producer, ProducerOptions, SendError,
     delivery::{Delivery, Receipt},

@@ -313,7 +313,7 @@ impl Producer {
             let deleted = delete_misplaced(event.clone());
             deleted.await?;
         }
-        match event.payload.len() > PAYLOAD_SIZE_MAX {
+        match event.is_large() {
             true => Box::pin(async { self.queue(&self.with_payload_stored(event.clone()).await?).await }).await,
             false => self.queue(event).await,
         }
@@ -333,14 +333,16 @@ impl Producer {
 
     /// `None` unless this is a job whose payload can only travel as an artifact.
     fn store_for(&self, event: &NewEvent) -> Option<&StorePayload> {
-        self.store.as_ref().filter(|_| event.payload.len() > PAYLOAD_SIZE_MAX)
+        self.store.as_ref().filter(|_| event.is_large())
     }
 
     async fn check_large_payload(&self, size: usize) -> Result<(), Error> {
         let topic = &self.shared().topic;
         if !self.inner.router.describe_fresh(topic).await?.queue.as_ref().is_some_and(|queue| queue.large_payloads) {
+            let size =
+                if size > PAYLOAD_SIZE_MAX { format!("{size} bytes") } else { "too many bytes as JSON".to_owned() };
             let reason = format!(
-                "has {size} bytes, the limit is {PAYLOAD_SIZE_MAX}; store large data as an artifact (arqon artifact put), \
+                "has {size}, the limit is {PAYLOAD_SIZE_MAX}; store large data as an artifact (arqon artifact put), \
                  or run `arqon queue set {topic} --large-payloads`"
             );
             return Err(Error::invalid("payload", reason));

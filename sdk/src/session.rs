@@ -31,8 +31,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(router: Arc<Router>, resolve_payload: ResolvePayload) -> Self {
-        let results = Arc::new(Results::new(resolve_payload));
+    pub(crate) fn new(router: Arc<Router>, resolve_payload: ResolvePayload, resolve_result: ResolvePayload) -> Self {
+        let results = Arc::new(Results::new(resolve_payload, resolve_result));
         Self {
             router,
             interlocks: Arc::default(),

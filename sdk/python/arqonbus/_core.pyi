@@ -4,7 +4,7 @@ Nothing here holds the GIL while waiting, and Rust threads never acquire it.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, TypeAlias, TypeVar, final, overload
+from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, final, overload
 
 from .client.reports import JobProgress
 from .hardware.rigs import BudgetFields, StopFields
@@ -228,12 +228,25 @@ Start: TypeAlias = str | int
 """`earliest`, `latest`, a position string, an offset, or `@` followed by ms since the Unix epoch."""
 
 @final
+class Packed:
+    """JSON that does not fit in a record, with its arrays as bytes."""
+
+    def __new__(cls, encoded: bytes) -> Packed: ...
+    def __getnewargs__(self) -> tuple[bytes]: ...
+    def __eq__(self, other: object, /) -> bool: ...
+    __hash__: ClassVar[None]  # type: ignore[assignment]
+    def json(self) -> bytes: ...
+
+def pack(text: bytes, marker: str, parts: Sequence[tuple[str, Sequence[int], Any]]) -> bytes | Packed: ...
+def unpack(payload: bytes | Packed, marker: str) -> tuple[bytes, list[tuple[str, list[int], Any]]] | None: ...
+
+@final
 class NewEvent:
     """An event to publish. It is validated when sent."""
 
     def __new__(
         cls,
-        payload: bytes,
+        payload: bytes | Packed,
         *,
         schema: str = "",
         key: bytes = b"",
@@ -351,6 +364,9 @@ class Event:
     @property
     def headers(self) -> dict[str, str]:
         """A copy of the headers."""
+    @property
+    def _content(self) -> bytes | Packed:
+        """The payload as it has arrived."""
     def _header(self, name: str) -> str | None: ...
     @property
     def _given_id(self) -> str | None:

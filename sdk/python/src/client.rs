@@ -81,6 +81,7 @@ pub fn connect(
                     if let Some(compression) = compression {
                         client = client.with_compression(compression);
                     }
+                    client.keep_payloads_packed();
                     return Ok(Client(ProcessLocal::new(client)));
                 }
                 Err(error) if error.is_transient() && Instant::now() + CONNECT_RETRY_DELAY < end => {

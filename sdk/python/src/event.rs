@@ -1,6 +1,7 @@
 //! Events to write, and events as they were read.
 
 use std::{
+    borrow::Cow,
     collections::HashMap,
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
@@ -9,7 +10,8 @@ use std::{
 use arqon_proto::CONTENT_HEADER;
 use arqon_proto::{OUTCOME_HEADER, limits::HEADER_COUNT_MAX, provenance::CALLS_HEADER};
 use arqon_sdk::{
-    CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, Parent, TOMBSTONE_HEADER, wire,
+    CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, PACKED_HEADER, Parent, TOMBSTONE_HEADER,
+    wire,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -17,10 +19,16 @@ use pyo3::{
     exceptions::PyUnicodeDecodeError,
     prelude::*,
     sync::PyOnceLock,
-    types::{PyBytes, PyDict},
+    types::{PyByteArray, PyBytes, PyDict, PyString},
 };
 
-use crate::{artifacts::artifact_of, error, finalization::call_python, pending::seconds_of};
+use crate::{
+    artifacts::artifact_of,
+    error,
+    finalization::call_python,
+    packed::{Failed, Packed, Payload},
+    pending::seconds_of,
+};
 
 const TYPE_PREFIX: &str = "EVENT_TYPE_";
 
@@ -79,7 +87,7 @@ impl NewEvent {
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn new(
-        payload: &[u8],
+        payload: Payload<'_>,
         schema: Option<String>,
         key: Option<&[u8]>,
         headers: Option<&Bound<'_, PyDict>>,
@@ -103,14 +111,15 @@ impl NewEvent {
         content: Option<String>,
         tombstone: Option<bool>,
     ) -> PyResult<Self> {
-        let mut event = arqon_sdk::NewEvent::new(Bytes::copy_from_slice(payload));
+        let mut event = payload.into_event();
         event.schema = schema.unwrap_or_default();
         event.key = key.map(Bytes::copy_from_slice).unwrap_or_default();
         event.traceparent = traceparent.unwrap_or_default();
         event.id = event_id;
         if let Some(headers) = headers {
-            event.headers =
-                headers.iter().map(|(name, value)| Ok((name.extract()?, value.extract()?))).collect::<PyResult<_>>()?;
+            for (name, value) in headers {
+                event.headers.push((name.extract()?, value.extract()?));
+            }
         }
         // Headers that are copied from another event must not state the outcome of this one.
         event.headers.retain(|(name, _)| name != OUTCOME_HEADER);
@@ -119,7 +128,9 @@ impl NewEvent {
             event = event.header(header, value);
         }
         match tombstone {
-            Some(true) if !payload.is_empty() => return Err(error::invalid("payload", "must be empty in a tombstone")),
+            Some(true) if !event.payload.is_empty() => {
+                return Err(error::invalid("payload", "must be empty in a tombstone"));
+            }
             Some(true) => event = event.header(TOMBSTONE_HEADER, "true"),
             Some(false) if event.is_tombstone() => event.headers.retain(|(name, _)| name != TOMBSTONE_HEADER),
             _ => {}
@@ -179,8 +190,11 @@ impl NewEvent {
     }
 
     #[getter]
-    fn payload(&self) -> &[u8] {
-        &self.event.payload
+    fn payload(&self) -> Result<Cow<'_, [u8]>, Failed> {
+        Ok(match self.event.packed_payload() {
+            Some(packed) => packed.json()?.into(),
+            None => self.event.payload[..].into(),
+        })
     }
 
     #[getter]
@@ -195,7 +209,7 @@ impl NewEvent {
 
     #[getter]
     fn headers(&self) -> HashMap<String, String> {
-        self.event.headers.iter().cloned().collect()
+        self.event.headers.iter().filter(|(name, _)| name != PACKED_HEADER).cloned().collect()
     }
 
     /// The event as a consumer of `topic` would read it, for tests without a bus.
@@ -233,7 +247,7 @@ impl Event {
         Self { is_denied, ..event.into() }
     }
 
-    fn readable_payload(&self, py: Python<'_>) -> PyResult<&[u8]> {
+    fn readable_payload(&self, py: Python<'_>) -> PyResult<Cow<'_, [u8]>> {
         let arqon_sdk::Event { topic, partition, offset, payload, .. } = &self.event;
         if self.is_denied
             && let Some(artifact) = self.event.payload_reference()
@@ -244,7 +258,10 @@ impl Event {
             );
             return Err(error::denied(py, &message));
         }
-        Ok(payload)
+        Ok(match self.event.packed_payload() {
+            Some(packed) => py.detach(|| packed.json()).map_err(Failed::from)?.into(),
+            None => payload[..].into(),
+        })
     }
 
     pub fn inner(&self) -> &arqon_sdk::Event {
@@ -310,8 +327,16 @@ impl Event {
 
     #[getter]
     fn payload(&self, py: Python<'_>) -> PyResult<Py<PyBytes>> {
-        let payload = self.readable_payload(py)?;
-        Ok(self.payload.get_or_init(py, || PyBytes::new(py, payload).unbind()).clone_ref(py))
+        let create = || self.readable_payload(py).map(|payload| PyBytes::new(py, &payload).unbind());
+        Ok(self.payload.get_or_try_init(py, create)?.clone_ref(py))
+    }
+
+    #[getter(_content)]
+    fn content(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        match self.event.packed_payload() {
+            Some(packed) => Ok(Py::new(py, Packed(packed))?.into_any()),
+            None => Ok(self.payload(py)?.into_any()),
+        }
     }
 
     #[getter]
@@ -319,6 +344,7 @@ impl Event {
         let mut headers = self.event.headers.clone();
         // It is for replays. Programs compare and copy the headers of results.
         headers.remove(CALLS_HEADER);
+        headers.remove(PACKED_HEADER);
         headers
     }
 
@@ -420,9 +446,11 @@ impl Event {
         self.event.is_tombstone()
     }
 
-    fn text(&self, py: Python<'_>) -> PyResult<&str> {
+    fn text(&self, py: Python<'_>) -> PyResult<Py<PyString>> {
         let payload = self.readable_payload(py)?;
-        std::str::from_utf8(payload).map_err(|invalid| PyUnicodeDecodeError::new_err_from_utf8(py, payload, invalid))
+        let text =
+            str::from_utf8(&payload).map_err(|invalid| PyUnicodeDecodeError::new_err_from_utf8(py, &payload, invalid));
+        Ok(PyString::new(py, text?).unbind())
     }
 
     #[pyo3(signature = (kind = None, /, *, raw = false))]
@@ -431,13 +459,14 @@ impl Event {
         call_python(|| {
             DECODE
                 .import(py, "arqonbus.values.typed", "decode")?
-                .call1((self.payload(py)?, kind, raw))
+                .call1((self.content(py)?, kind, raw))
                 .map(Bound::unbind)
         })
     }
 
     fn array<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        call_python(|| py.import("arqonbus.values.arrays")?.call_method1("decode", (self.payload(py)?, self.headers())))
+        let bytes = PyByteArray::new(py, &self.readable_payload(py)?);
+        call_python(|| py.import("arqonbus.values.arrays")?.call_method1("decode", (bytes, self.headers())))
     }
 
     fn __repr__(&self) -> String {

@@ -31,6 +31,7 @@ mod join;
 mod listing;
 mod log;
 mod mailbox;
+mod packed;
 mod pending;
 mod pipeline;
 mod preemptible;
@@ -81,6 +82,7 @@ mod _core {
         listing::{FailedJobs, failed_jobs, job_by_id, list_jobs, may_have_fired},
         log::{end_log, next_log_lines},
         mailbox::{Mailbox, Outcome},
+        packed::{Packed, pack, unpack},
         pending::Pending,
         presence::Presence,
         process::after_fork,

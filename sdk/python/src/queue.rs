@@ -91,7 +91,7 @@ pub fn declare_queue(
 pub fn resolve_payload(client: &Client, event: &Event) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     let event = event.inner().clone();
-    Ok(Pending::new(async move { client.resolve_payload(event).await.map(Event::from) }))
+    Ok(Pending::new(async move { client.resolve_packed_payload(event).await.map(Event::from) }))
 }
 
 #[pyfunction]

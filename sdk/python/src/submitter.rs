@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use antidote::Mutex;
-use arqon_proto::{limits::PAYLOAD_SIZE_MAX, retry_headers};
+use arqon_proto::retry_headers;
 use arqon_sdk::{Error, NewEvent, Receipt};
 use futures_util::{
     FutureExt, StreamExt,
@@ -183,7 +183,7 @@ async fn store(
     upload: Arc<tokio::sync::Mutex<()>>,
     job: Arc<NewEvent>,
 ) -> Result<Receipt, Error> {
-    let _upload = if job.payload.len() > PAYLOAD_SIZE_MAX { Some(upload.lock().await) } else { None };
+    let _upload = if job.is_large() { Some(upload.lock().await) } else { None };
     loop {
         // Boxed, so that this future is small while it waits for the receipt.
         let receipt = async { Box::pin(producer.send(NewEvent::clone(&job))).await?.await };

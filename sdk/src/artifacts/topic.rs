@@ -5,7 +5,12 @@ use bytes::BytesMut;
 use wire::{ErrorCode, frame::Body};
 
 use super::{Artifact, REUSE_AGE_MS_MAX, now_ms, reader::read_manifest, seal_batch};
-use crate::{error::Error, session::Session, topic::TopicOptions, transport::router::Target};
+use crate::{
+    error::{Error, invalid_name},
+    session::Session,
+    topic::TopicOptions,
+    transport::router::Target,
+};
 
 /// The topic that stores the artifacts of one jobs topic.
 pub(crate) struct ArtifactTopic {
@@ -14,12 +19,19 @@ pub(crate) struct ArtifactTopic {
     pub(super) partition_count: u32,
     /// The size limit of a partition in bytes; 0 means unlimited.
     pub(super) size_max: u64,
+    /// That of the cluster.
+    pub(crate) format: u32,
 }
 
 impl ArtifactTopic {
-    fn new(session: &Session, description: wire::TopicDescription) -> Self {
-        let wire::TopicDescription { topic, partitions, retention_bytes, .. } = description;
-        Self { session: session.clone(), topic, partition_count: partitions.len() as u32, size_max: retention_bytes }
+    fn new(session: &Session, description: &wire::TopicDescription) -> Self {
+        Self {
+            session: session.clone(),
+            topic: description.topic.clone(),
+            partition_count: description.partitions.len() as u32,
+            size_max: description.retention_bytes,
+            format: description.format,
+        }
     }
 
     /// Rejects an artifact that cannot fit: its chunks would block other uploads for a day.
@@ -41,13 +53,14 @@ impl ArtifactTopic {
     }
 
     async fn find_or_create(session: &Session, jobs_topic: &str) -> Result<Self, Error> {
-        let jobs = session.router.describe_topic(jobs_topic).await?;
+        arqon_proto::check_topic(jobs_topic).map_err(invalid_name)?;
+        let jobs = session.router.describe_fresh(jobs_topic).await?;
         if jobs.class != TopicClass::Jobs.name() {
             let reason = format!("{jobs_topic:?} has class {}; artifacts need a jobs topic", jobs.class);
             return Err(Error::invalid("topic", reason));
         }
         if !jobs.artifacts_topic.is_empty() {
-            return Ok(Self::new(session, session.router.describe_topic(&jobs.artifacts_topic).await?));
+            return Ok(Self::new(session, &*session.router.describe_fresh(&jobs.artifacts_topic).await?));
         }
         // The first name may already be in use for an unrelated topic.
         for name in [artifacts_topic_of(jobs_topic), format!("{jobs_topic}.artifacts")] {
@@ -59,7 +72,7 @@ impl ArtifactTopic {
             let what = format!("create topic {name}");
             match session.router.request(&Target::Any, &create, &[], 0, &what).await? {
                 (Body::TopicDescription(created), _) if created.artifacts_of == jobs_topic => {
-                    return Ok(Self::new(session, created));
+                    return Ok(Self::new(session, &created));
                 }
                 (Body::TopicDescription(_), _) => {}
                 _ => return Err(Error::unexpected(&what)),
@@ -74,9 +87,9 @@ impl ArtifactTopic {
     pub(crate) async fn find_sealed(&self, digest: &[u8; 32], age_ms_max: u64) -> Result<Option<Artifact>, Error> {
         let now_ms = now_ms();
         let half_day = now_ms / REUSE_AGE_MS_MAX;
-        for half_day in [half_day, half_day.saturating_sub(1)] {
-            let batch = seal_batch(digest, half_day, None)?;
-            let Some(seal) = self.seal_offset(digest, batch).await? else { continue };
+        let seal_of = async |half_day| self.seal_offset(digest, seal_batch(digest, half_day, None)?).await;
+        let (later, earlier) = tokio::try_join!(seal_of(half_day), seal_of(half_day.saturating_sub(1)))?;
+        for seal in later.into_iter().chain(earlier) {
             let partition = partition_of(digest_text(digest).as_bytes(), self.partition_count);
             let topic = self.topic.clone();
             let offset = seal.saturating_sub(1);

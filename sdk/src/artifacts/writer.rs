@@ -75,7 +75,7 @@ impl ArtifactWriter {
             started: Instant::now(),
             content: Context::new(&SHA256),
             size: 0,
-            rest: BytesMut::with_capacity(CHUNK_SIZE),
+            rest: BytesMut::new(),
             in_flight: VecDeque::new(),
             first: None,
             chunks: Vec::new(),
@@ -100,27 +100,43 @@ impl ArtifactWriter {
         }
         while !bytes.is_empty() {
             let (taken, left) = bytes.split_at(bytes.len().min(CHUNK_SIZE - self.rest.len()));
+            self.rest.reserve(CHUNK_SIZE - self.rest.len());
             self.rest.extend_from_slice(taken);
             self.content.update(taken);
             self.size += taken.len() as u64;
             bytes = left;
             if self.rest.len() == CHUNK_SIZE {
-                self.send().await?;
+                self.send_rest().await?;
             }
         }
         Ok(())
     }
 
-    async fn send(&mut self) -> Result<(), Error> {
+    /// Uploads content that is not empty and whose digest is known, without copying or hashing it.
+    pub(crate) async fn write_whole(mut self, mut content: Bytes, digest: [u8; 32]) -> Result<Artifact, Error> {
+        self.size = content.len() as u64;
+        self.store.check_size(self.size)?;
+        while !content.is_empty() {
+            self.send(content.split_to(content.len().min(CHUNK_SIZE))).await?;
+        }
+        self.seal(digest).await
+    }
+
+    async fn send_rest(&mut self) -> Result<(), Error> {
+        let chunk = self.rest.split().freeze();
+        self.send(chunk).await
+    }
+
+    async fn send(&mut self, chunk: Bytes) -> Result<(), Error> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let sent = self.try_send().await;
+        let sent = self.try_send(chunk).await;
         self.failed = sent.as_ref().err().cloned();
         sent
     }
 
-    async fn try_send(&mut self) -> Result<(), Error> {
+    async fn try_send(&mut self, chunk: Bytes) -> Result<(), Error> {
         if self.started.elapsed() > Duration::from_millis(REUSE_AGE_MS_MAX) {
             return Err(Error::TimedOut {
                 what: "artifact upload".to_owned(),
@@ -130,8 +146,6 @@ impl ArtifactWriter {
                 ),
             });
         }
-        let chunk: Bytes = self.rest.split().freeze();
-        self.rest.reserve(CHUNK_SIZE);
         let event = NewEvent::new(chunk).schema(ARTIFACT_CHUNK_SCHEMA).id(uuid::Uuid::now_v7().into_bytes());
         // Artifacts are part of a result, so a replayed job may upload them.
         let delivery = JobScope::Live.run(self.producer.send(event)).await?;
@@ -162,8 +176,15 @@ impl ArtifactWriter {
     pub async fn finish(mut self) -> Result<Artifact, Error> {
         // An empty artifact gets a chunk too, which provides its timestamp.
         if !self.rest.is_empty() || self.size == 0 {
-            self.send().await?;
+            self.send_rest().await?;
         }
+        let mut digest = [0; 32];
+        digest.copy_from_slice(self.content.clone().finish().as_ref());
+        self.seal(digest).await
+    }
+
+    /// Writes the manifest, once all chunks are stored.
+    async fn seal(mut self, digest: [u8; 32]) -> Result<Artifact, Error> {
         if let Some(error) = self.failed {
             return Err(error);
         }
@@ -171,8 +192,6 @@ impl ArtifactWriter {
             self.await_oldest_chunk().await?;
         }
         let time_ms = self.first_time_ms().await?;
-        let mut digest = [0; 32];
-        digest.copy_from_slice(self.content.finish().as_ref());
         let manifest = Manifest {
             digest: digest_text(&digest),
             size: self.size,

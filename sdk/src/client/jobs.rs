@@ -65,6 +65,21 @@ impl Client {
         large_payload::resolve(self.router().clone(), event).await
     }
 
+    /// Like [`Client::resolve_payload`], but see [`Event::packed_payload`].
+    ///
+    /// # Errors
+    /// As [`Client::resolve_payload`].
+    #[doc(hidden)]
+    pub async fn resolve_packed_payload(&self, event: Event) -> Result<Event, Error> {
+        large_payload::resolve_packed(self.router().clone(), event).await
+    }
+
+    /// From now on, leased jobs and awaited results may have an [`Event::packed_payload`] instead of its JSON.
+    #[doc(hidden)]
+    pub fn keep_payloads_packed(&self) {
+        self.router().keeps_packed.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Like [`JobHandle::list_steps`] for many jobs of a partition, by their original offsets. It reads up to 1,024 jobs
     /// per request, and leaves out those without steps.
     ///

@@ -36,7 +36,10 @@ pub fn job_id(job: &Event) -> String {
 pub fn given_job_id(job: &Event) -> Option<String> {
     // Handlers use the id in file names, and generated ids contain slashes.
     let submitted = || job.job_id().filter(|id| !id.is_empty() && !is_generated(id));
-    id_in(&job.payload).map(str::to_owned).or_else(|| submitted().map(|id| Value::from(id).to_string()))
+    let outline = job.packed_payload().and_then(|packed| packed.text_with(|_, text| Some(text.push(b'0'))));
+    id_in(outline.as_deref().unwrap_or(&job.payload))
+        .map(str::to_owned)
+        .or_else(|| submitted().map(|id| Value::from(id).to_string()))
 }
 
 /// The member `job_id` as it is written, so that a long number keeps its precision. Any client must be able to parse it.

@@ -92,6 +92,8 @@ pub(crate) struct Results {
     /// Permits for job status requests.
     status_permits: Semaphore,
     pub(crate) resolve_payload: ResolvePayload,
+    /// The same for an awaited result, which may stay packed.
+    resolve_result: ResolvePayload,
 }
 
 /// The awaited jobs of one partition.
@@ -215,13 +217,18 @@ impl ResultsPartition {
 }
 
 impl Results {
-    pub(crate) fn new(resolve_payload: ResolvePayload) -> Self {
-        Self { partitions: Mutex::default(), status_permits: Semaphore::new(STATUS_REQUEST_COUNT_MAX), resolve_payload }
+    pub(crate) fn new(resolve_payload: ResolvePayload, resolve_result: ResolvePayload) -> Self {
+        Self {
+            partitions: Mutex::default(),
+            status_permits: Semaphore::new(STATUS_REQUEST_COUNT_MAX),
+            resolve_payload,
+            resolve_result,
+        }
     }
 
     /// Downloads the payload of a result that was sent as an artifact. `None` if the artifact has been deleted.
     pub(crate) async fn resolve(&self, router: &Arc<Router>, result: &Event) -> Result<Option<Box<Event>>, Error> {
-        match (self.resolve_payload)(router.clone(), result.clone()).await {
+        match (self.resolve_result)(router.clone(), result.clone()).await {
             Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => Ok(None),
             resolved => Ok(Some(Box::new(resolved?))),
         }

@@ -72,6 +72,8 @@ pub(crate) struct Router {
     pub(crate) relayed_address: OnceLock<String>,
     /// False for a Shield's client that does not read the partitions which were added to a queue in use.
     pub(crate) sees_added_partitions: AtomicBool,
+    /// See [`crate::Client::keep_payloads_packed`].
+    pub(crate) keeps_packed: AtomicBool,
     keyring: Arc<Keyring>,
     /// The router whose connections this one shares.
     parent: Option<Arc<Router>>,
@@ -130,6 +132,7 @@ impl Router {
             batch_limit: Arc::default(),
             client_id: rand::random(),
             relayed_address: OnceLock::new(),
+            keeps_packed: AtomicBool::new(false),
             sees_added_partitions: AtomicBool::new(true),
             keyring,
             parent,

@@ -343,8 +343,7 @@ impl Job {
             }
             let mut outcome = self.prepare_result(&mut result)?;
             let run_time = self.delivered_at.map(|at| at.elapsed()).unwrap_or_default();
-            let is_large = result.payload.len() > limits::PAYLOAD_SIZE_MAX;
-            if is_large || self.grant.exclusive.is_some() || self.unflushed_reporter().is_some() {
+            if result.is_large() || self.grant.exclusive.is_some() || self.unflushed_reporter().is_some() {
                 Box::pin(self.send_before_result(&mut result, &mut outcome)).await?;
             }
             let queued = self.queue_result(results_topic, &result, outcome, run_time)?;
@@ -382,7 +381,7 @@ impl Job {
     /// Sends what a reader of the result must find: its large payload, the cost of a pulse, and the job's reports.
     async fn send_before_result(&self, result: &mut NewEvent, outcome: &mut wire::Outcome) -> Result<(), Error> {
         let has_failed = !arqon_proto::Outcome::of(*outcome, &result.schema, &result.payload).is_success();
-        if result.payload.len() > limits::PAYLOAD_SIZE_MAX {
+        if result.is_large() {
             // The Spine cannot infer the outcome from an artifact.
             if has_failed {
                 *outcome = wire::Outcome::Failed;

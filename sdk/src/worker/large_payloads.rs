@@ -27,7 +27,7 @@ pub(super) fn divert(jobs: &mut Vec<Job>, sender: &JobSender) {
 /// The job with its payload, or none.
 async fn resolve(mut job: Job, sender: &JobSender) -> Result<Vec<Job>, Error> {
     let resolved = tokio::select! {
-        resolved = large_payload::resolve(job.shared().session.router.clone(), job.event.clone()) => resolved,
+        resolved = large_payload::resolve_for_job(job.shared().session.router.clone(), job.event.clone()) => resolved,
         // Dropping the job returns it without consuming an attempt.
         () = sender.closed() => return Ok(Vec::new()),
         () = job.lost() => return Ok(Vec::new()),
@@ -47,9 +47,8 @@ async fn resolve(mut job: Job, sender: &JobSender) -> Result<Vec<Job>, Error> {
 
 /// Moves the payload of `result` into an artifact, if the queue allows large payloads.
 pub(super) async fn store(session: &Session, topic: &Arc<str>, result: NewEvent) -> Result<NewEvent, Error> {
-    let settings = session.router.describe_topic(topic).await?.queue;
-    if !settings.is_some_and(|settings| settings.large_payloads) {
-        return Ok(result);
+    if !session.router.describe_fresh(topic).await?.queue.as_ref().is_some_and(|settings| settings.large_payloads) {
+        return large_payload::unpacked(result);
     }
     large_payload::store(session.clone(), topic.clone(), result).await
 }

@@ -337,7 +337,9 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
     def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> JobHandle:
         """Submits a job and returns a handle to inspect it, cancel it or get its result. See `JobOptions`."""
-        event = new_event(payload, **options)
+        return self._submit(topic, new_event(payload, **options))
+
+    def _submit(self, topic: str, event: NewEvent) -> JobHandle:
         if captured := side_calls.capture(self, topic, [event]):
             return self.job(captured[0])
         receipt = self._producer(topic).submit(child(self, topic, event)).wait()

@@ -32,6 +32,7 @@ from ..runtime.locks import cached_property
 from ..runtime.waiting import run_blocking
 from ..sweeps.base import RERUN_HEADER
 from ..values.event import JobOptions, new_event
+from ..values.packing import Content, json_of
 from ..worker.job import REPLAY_STEP_HEADER, Execution, JobMessage
 from .handles import TaskHandle
 
@@ -57,7 +58,7 @@ class Call(Generic[R_co]):
 
     task: Task[..., R_co, Any]
     arguments: dict[str, Any]
-    payload: bytes
+    payload: Content
     members: Sequence[Call[Any]] | None = None
     """For a join: the calls whose results it gets."""
 
@@ -103,7 +104,7 @@ class Call(Generic[R_co]):
 
     def _digest(self) -> str:
         members = "".join(sorted(member._digest() for member in self.members or ()))
-        return _digest(f"{self.task.topic} {members} ".encode() + self.payload)
+        return _digest(f"{self.task.topic} {members} ".encode(), json_of(self.payload))
 
     def _has_other_order(self, follow_up: JobHandle) -> bool:
         """Whether an earlier attempt has stored this join with its members in another order, which changes the result."""
@@ -160,12 +161,12 @@ class Call(Generic[R_co]):
                 raise
         return replace(self, payload=payload)._send(job_id, members, retry_of)
 
-    def _earlier_spelling(self, job_id: str) -> bytes | None:
+    def _earlier_spelling(self, job_id: str) -> Content | None:
         """The payload of the job with this id, if it can be read and has the same arguments in other bytes."""
         bus, canonical = self.task.app.bus, self.task._signature.canonical
         with suppress(BusError, ValueError, TypeError, AttributeError):
             if (event := _read_run(bus, *bus.job_by_id(self.task._queue().name, job_id).location)) is not None:
-                payload = event.payload or bus.resolve_payload(event).payload
+                payload = event.payload or bus.resolve_payload(event)._content
                 return payload if payload != self.payload and canonical(payload) == canonical(self.payload) else None
         return None
 
@@ -177,7 +178,7 @@ class Call(Generic[R_co]):
     def _send(self, job_id: str | None, members: list[_core.NewEvent], retry_of: JobHandle | None) -> JobHandle:
         bus, topic = self.task.app.bus, self.task._queue().name
         if self.members is None:
-            return bus.submit(topic, self.payload, **self._options(job_id, retry_of))
+            return bus._submit(topic, new_event(self.payload, **self._options(job_id, retry_of)))
         queue = (self.members[0] if self.members else self).task._queue()
         follow_up = new_event(self.payload, **self._options(job_id, retry_of))
         return bus.submit_join(queue.name, members, then=topic, then_payload=follow_up).follow_up
@@ -218,8 +219,8 @@ class Call(Generic[R_co]):
         In a pipeline replay it also has the whole jobs, which the replay then runs.
         """
         step: dict[str, Any] = {"topic": self.task.topic}
-        is_shown = len(self.payload) <= SHOWN_INPUT_SIZE_MAX
-        step |= {"input": json.loads(self.payload)} if is_shown else {"input_digest": _digest(self.payload)}
+        text = json_of(self.payload)
+        step |= {"input": json.loads(text)} if len(text) <= SHOWN_INPUT_SIZE_MAX else {"input_digest": _digest(text)}
         if self.members is not None:
             step["joined"] = {"count": len(self.members), "digest": self._members_digest()}
         headers: dict[str, str] = {}
@@ -307,15 +308,18 @@ class Call(Generic[R_co]):
             if (event := _read_run(bus, *run.location)) is not None:
                 if not self._has_members_of(event):
                     return True
-                return bool(json.loads(event.payload or bus.resolve_payload(event).payload) != json.loads(self.payload))
+                stored = event.payload or bus.resolve_payload(event)._content
+                return stored != self.payload and json.loads(json_of(stored)) != json.loads(json_of(self.payload))
         return False
 
     def __repr__(self) -> str:
         return f"Call({self.task.name})"
 
 
-def _digest(content: bytes) -> str:
-    return sha256(content).hexdigest()[:32]
+def _digest(start: bytes, rest: bytes = b"") -> str:
+    digest = sha256(start)
+    digest.update(rest)
+    return digest.hexdigest()[:32]
 
 
 @dataclass

@@ -114,7 +114,7 @@ class Handler:
             if first and event._header(arrays.DTYPE_HEADER) is not None:
                 arguments = signature.read_values({first: event.array()})
             else:
-                arguments = signature.read(event.payload)
+                arguments = signature.read(event._content)
             if first and first not in arguments and event._header(JOIN_HEADER) is not None:
                 arguments |= signature.read_values({first: _joined_values(execution, self._member_value)})
             signature.check_complete(arguments)

@@ -232,14 +232,14 @@ def _read(task: Task[..., Any, Any], positions: list[tuple[int, int]]) -> Iterat
         ) as events:
             for event in events:
                 if (partition, event.offset) in wanted:
-                    yield event if event.payload else bus.resolve_payload(event)
+                    yield event if event._content else bus.resolve_payload(event)
                 if event.offset >= last:
                     break
 
 
 def _arguments(task: Task[..., Any, Any], job: _core.Event) -> dict[str, Any]:
     try:
-        return task._signature.read(job.payload)
+        return task._signature.read(job._content)
     except Invalid:
         # The function has changed since.
         return cast("dict[str, Any]", job.json())

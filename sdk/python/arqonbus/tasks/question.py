@@ -88,7 +88,7 @@ class OpenQuestion(QuestionHandle[R]):
     def arguments(self) -> Arguments:
         """By parameter name. Arguments above 1 MiB are downloaded on first use."""
         return self._task._signature.read(
-            self._record.payload or self._task.app.bus.resolve_payload(self._record).payload
+            self._record.payload or self._task.app.bus.resolve_payload(self._record)._content
         )
 
 

@@ -18,13 +18,14 @@ from collections.abc import (
 )
 from contextlib import suppress
 from datetime import date
+from functools import partial
 from inspect import Parameter
 from typing import Any, NoReturn, Union, cast, get_args, get_type_hints
 
 from .. import _core
 from ..errors import Invalid
 from ..runtime.locks import cached_property
-from ..values import arrays, codec, tables
+from ..values import arrays, codec, packing, tables
 from ..values.equality import check_equal
 from ..values.event import new_event
 from ..values.hints import is_subclass, origin_of, unaliased, union_members
@@ -148,7 +149,7 @@ class Signature:
             raise Invalid(f"{name} is blank; give the parameter a default, or allow None", "INVALID", field=name)
         return {}
 
-    def encode(self, arguments: Arguments, joined: str | None = None) -> bytes:
+    def encode(self, arguments: Arguments, joined: str | None = None) -> packing.Content:
         """The payload of a job. The parameter `joined` gets its value later."""
         if arguments.keys() != self._known:
             self._check_known(arguments)
@@ -158,32 +159,38 @@ class Signature:
             return self._encode(arguments, "sparse")
         except Invalid:
             pass
-        return self._encode(arguments, "exact")
+        return _escaped_if_needed(partial(self._encode, arguments))
 
     def encode_exactly(self, arguments: Arguments) -> bytes:
         """Like `encode`, with all fields of models. The text then does not depend on how a value was built."""
         self.check_complete(arguments)
-        return self._encode(arguments, "exact")
+        return packing.json_of(_escaped_if_needed(partial(self._encode, arguments)))
 
-    def _encode(self, arguments: Arguments, form: codec.Form) -> bytes:
-        payload = codec.dumps(arguments, form=form, root="")
+    def _encode(self, arguments: Arguments, form: codec.Form) -> packing.Content:
+        parts: list[Any] = []
+        text = codec.dumps(arguments, form=form, root="", parts=parts)
+        self._check(arguments, text, parts and packing.copies(parts))
+        return packing.join(text, parts)
+
+    def _check(self, arguments: Arguments, text: bytes, parts: Sequence[Any]) -> None:
         try:
-            received = self._arguments.read(payload)
+            received = self._arguments.read(text, parts)
             if self._keywords:
-                received = self._with_others(received, payload)
+                received = self._with_others(received, text, parts)
         except (TypeError, AttributeError) as problem:
             names = ", ".join(arguments)
             raise Invalid(
                 f"{names}: a validator does not accept its own output: {problem}", "INVALID", field=names
             ) from problem
         check_equal(arguments, received, "")
-        return payload
 
-    def read(self, payload: bytes) -> Arguments:
+    def read(self, payload: packing.Content) -> Arguments:
         """Parses and validates a job's JSON in one pass. Raises `Invalid`. A join lacks its first argument."""
         try:
             # pydantic accepts these, and JSON has a tag for them.
-            if (CAPITAL_N in payload and b"NaN" in payload) or (CAPITAL_I in payload and b"Infinity" in payload):
+            if isinstance(payload, bytes) and (
+                (CAPITAL_N in payload and b"NaN" in payload) or (CAPITAL_I in payload and b"Infinity" in payload)
+            ):
                 json.loads(payload, parse_constant=_reject_constant)
             arguments: Arguments = self._arguments.read(payload)
         except Invalid as problem:
@@ -198,7 +205,7 @@ class Signature:
         """Validates arguments that did not come as JSON: an array, or joined results, which may be plain text."""
         return self._with_others(self._arguments.read_parsed(values, is_strict=False), None)
 
-    def _with_others(self, read: Arguments, payload: bytes | None) -> Arguments:
+    def _with_others(self, read: Arguments, payload: packing.Content | None, parts: Sequence[Any] = ()) -> Arguments:
         """Validates the fields that no parameter names, as `**kwargs`."""
         arguments = {name: value for name, value in read.items() if name in self._known}
         others = {name: value for name, value in read.items() if name not in self._known}
@@ -207,24 +214,27 @@ class Signature:
             others.pop("job_id", None)
             self._check_known(others)
             return arguments
-        if others and payload is not None and codec.has_tags(payload):
-            tagged = TaggedPayload(payload, self._others_kind).value
+        if others and payload is not None and (not isinstance(payload, bytes) or codec.has_tags(payload)):
+            tagged = TaggedPayload(payload, self._others_kind, parts).value
             others = {name: tagged[name] for name in others}
         return arguments | cast(Arguments, self._others.read_parsed(others))
 
-    def canonical(self, payload: bytes) -> bytes:
+    def canonical(self, payload: packing.Content) -> bytes:
         """The same bytes for all payloads of one call, whatever the order of its dicts and the defaults it spells out."""
         texts = self._texts(payload)
         names = [name for name in self.names if name in texts] + sorted(texts.keys() - self._known)
         return f"{{{','.join(texts[name] for name in names if texts[name] != self._defaults.get(name))}}}".encode()
 
-    def _texts(self, payload: bytes) -> dict[str, str]:
+    def _texts(self, payload: packing.Content) -> dict[str, str]:
         """Each argument as `"name":value`, with sorted keys."""
         arguments = self.read(payload)
         # What a type cannot write without loss, such as a secret, is compared as it was sent.
         with suppress(Invalid):
             payload = self._encode(arguments, "sparse")
-        return {name: SORTED_JSON.encode({name: value})[1:-1] for name, value in json.loads(payload).items()}
+        return {
+            name: SORTED_JSON.encode({name: value})[1:-1]
+            for name, value in json.loads(packing.json_of(payload)).items()
+        }
 
     @cached_property
     def _defaults(self) -> dict[str, str]:
@@ -277,18 +287,19 @@ class Signature:
 
     # Results
 
-    def encode_result(self, value: Any) -> _core.NewEvent:
+    def encode_result(self, value: Any, *, packs: bool = True) -> _core.NewEvent:
         if type(value) not in codec.JSON_TYPES and arrays.is_raw(value):
             event = new_event(value, outcome="succeeded")
             check_equal(value, self._result.convert(arrays.from_tensor(value)), "result")
             return event
-        return _core.NewEvent(_encode_value(value, self._result, "result"), outcome="succeeded")
+        payload = _encode_value(value, self._result, "result")
+        return _core.NewEvent(payload if packs else packing.json_of(payload), outcome="succeeded")
 
     def encode_answer(self, value: Any) -> bytes:
-        return _encode_value(value, Reader(self._result_kind, "answer"), "answer")
+        return packing.json_of(_encode_value(value, Reader(self._result_kind, "answer"), "answer"))
 
     def encode_item(self, value: Any) -> bytes:
-        return _encode_value(value, self._item, "item")
+        return packing.json_of(_encode_value(value, self._item, "item"))
 
     @cached_property
     def _item(self) -> Reader:
@@ -306,7 +317,7 @@ class Signature:
     def decode_result(self, result: _core.Event) -> Any:
         if result._header(arrays.DTYPE_HEADER) is None and result._header(codec.CONTENT_HEADER) is None:
             try:
-                return self._result.read(result.payload)
+                return self._result.read(result._content)
             except (json.JSONDecodeError, UnicodeDecodeError):
                 # A worker in another language may answer with plain text.
                 pass
@@ -322,10 +333,24 @@ def is_generator(function: Callable[..., Any]) -> bool:
     return is_one(inspect.unwrap(function, stop=is_one))
 
 
-def _encode_value(value: Any, reader: Reader, root: str) -> bytes:
-    payload = codec.dumps(value, form="exact", root=root)
-    check_equal(value, reader.read(payload), root)
-    return payload
+def _encode_value(value: Any, reader: Reader, root: str) -> packing.Content:
+    def encode(form: codec.Form) -> packing.Content:
+        parts: list[Any] = []
+        text = codec.dumps(value, form=form, root=root, parts=parts)
+        check_equal(value, reader.read(text, parts and packing.copies(parts)), root)
+        return packing.join(text, parts)
+
+    return _escaped_if_needed(encode)
+
+
+def _escaped_if_needed(encode: Callable[[codec.Form], packing.Content]) -> packing.Content:
+    """A dict with a key such as `$bytes` keeps its plain form wherever its annotation tells it from a tag."""
+    try:
+        return encode("exact")
+    except Invalid:
+        with suppress(Invalid):
+            return encode("escaped")
+        raise
 
 
 def _reject_constant(name: str) -> NoReturn:

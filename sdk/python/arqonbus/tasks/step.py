@@ -180,7 +180,7 @@ class Step:
             for name in (name for name, (argument, before) in begun.mutable.items() if _json_of(argument) != before):
                 message = f"the argument `{name}` has changed during the step, which a stored result would not repeat"
                 raise Invalid(f"{message}; change a copy, and return that", "INVALID", field=name)
-            result = self._signature.encode_result(value)
+            result = self._signature.encode_result(value, packs=False)
             value = self._signature.decode_result(result.as_event("step.results"))
         except (BusError, TypeError, ValueError) as problem:
             await wait(call.end(False, None, str(problem)))
@@ -190,7 +190,7 @@ class Step:
 
 
 def _json_of(argument: object) -> bytes:
-    return codec.dumps(argument, form="exact")
+    return codec.exact_json(argument)
 
 
 def _site_of(caller: FrameType) -> Site:

@@ -49,6 +49,17 @@ def is_raw(value: object) -> bool:
     return is_array(value) and from_tensor(value).dtype.kind in "biufcV" and not hasattr(value, "mask")
 
 
+def is_same(one: object, other: object) -> bool:
+    """Whether both are arrays of numbers with the same type, shape and elements. NaN equals NaN."""
+    if not (is_array(one) and is_array(other)):
+        return False
+    first, second = from_tensor(one), from_tensor(other)
+    if (first.dtype, first.shape) != (second.dtype, second.shape) or first.dtype.kind not in "biufc":
+        return False
+    differs, isnan = first != second, _numpy().isnan
+    return bool(isnan(first[differs]).all() and isnan(second[differs]).all()) if differs.any() else True
+
+
 def to_list(array: Any) -> Any:
     """Like `tolist`, which gives bare integers for times in nanoseconds."""
     dtype: Any = getattr(array, "dtype", None)
@@ -123,7 +134,7 @@ def _numpy() -> Any:
     return importlib.import_module("numpy")
 
 
-def decode(payload: bytes, headers: Mapping[str, str]) -> Any:
+def decode(payload: bytearray, headers: Mapping[str, str]) -> Any:
     """Implements `Event.array`."""
     if DTYPE_HEADER not in headers:
         message = f"payload is not an array: the header {DTYPE_HEADER} is missing; use numpy.frombuffer for raw bytes"
@@ -137,7 +148,7 @@ def decode(payload: bytes, headers: Mapping[str, str]) -> Any:
         fields = headers.get(FIELDS_HEADER)
         dtype = numpy.lib.format.descr_to_dtype(ast.literal_eval(fields) if fields else typestr)
         # `frombuffer` refuses a dtype that holds objects.
-        return numpy.frombuffer(bytearray(payload), dtype).reshape(_shape_of(shape))
+        return numpy.frombuffer(payload, dtype).reshape(_shape_of(shape))
     except (TypeError, ValueError, SyntaxError, LookupError, MemoryError, RecursionError) as problem:
         raise Invalid(f"{message}: {problem}", "INVALID", field="payload") from None
 

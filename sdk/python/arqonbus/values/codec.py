@@ -6,6 +6,7 @@ What JSON has no usual form for is written as an object with a tag, which `loads
     {"$bytes": "AP8="}                                     in Base64
     {"$array": "float32", "shape": [2], "data": [1, 2]}
     {"$series": ...}, {"$dataframe": ...}, {"$arrow": ...}    see tables.py
+    {"$dict": [["$bytes", "AP8="]]}                        a dict that would be taken for one of these
 """
 
 from __future__ import annotations
@@ -18,31 +19,37 @@ import math
 import re
 import sys
 from _json import encode_basestring, make_encoder
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import date, time
 from enum import Enum
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NewType, get_args, get_origin, get_type_hints
 
 from ..errors import Invalid
-from . import arrays, tables
+from . import arrays, packing, tables
 from .arrays import class_of
 
 if TYPE_CHECKING:
     from .._core import Event
 
-Form = Literal["plain", "exact", "sparse"]
-"""`plain` writes arrays as lists. `sparse` is `exact` without the fields of models that were never set."""
+Form = Literal["plain", "exact", "sparse", "escaped"]
+"""`plain` writes arrays as lists. `sparse` is `exact` without the fields of models that were never set. `escaped` is
+`exact` with `$dict`."""
 
 CONTENT_HEADER = "arqonbus-content"
 """Marks a result as `text` or `bytes`."""
 JSON_TYPES = frozenset({dict, list, str, int, float, bool, type(None)})
 """A value of exactly one of these types needs none of the slower tests for arrays, tables and records."""
-TAG = re.compile(rb'"\$(float|bytes|array|series|dataframe|arrow)"')
+TAGS = ("$float", "$bytes", "$array", "$series", "$dataframe", "$arrow", "$dict")
+TAG = re.compile(rb'"\$(float|bytes|array|series|dataframe|arrow|dict)"')
 DOLLAR = ord("$")
 """Searching for one byte is several times faster than for a text."""
+
+_parts: ContextVar[list[Any] | None] = ContextVar("arqonbus_parts", default=None)
+"""Those of the `dumps` that is running, if it collects them."""
 
 
 def is_record(value: object) -> bool:
@@ -149,14 +156,24 @@ def _dumped(record: Any, exclude: Any = None) -> Any:
     if _is_model(record) and type(record).model_dump.__module__ != "pydantic.main":
         # The override may leave fields out.
         return record.model_dump(mode="json", **options)
-    return serializer.to_python(record, **options)
+    # The user's serializers may look at what the default one has written.
+    scope = _parts.set(None)
+    try:
+        return serializer.to_python(record, **options)
+    finally:
+        _parts.reset(scope)
 
 
-def dumps(value: object, *, form: Form = "plain", root: str = "payload") -> bytes:
-    """Encodes a value. Raises `Invalid` with the path of the part that cannot be encoded."""
+def dumps(value: object, *, form: Form = "plain", root: str = "payload", parts: list[Any] | None = None) -> bytes:
+    """Encodes a value. Raises `Invalid` with the path of the part that cannot be encoded.
+
+    With `parts`, it adds the value's arrays and bytes to those, and the text is for `packing.join`.
+    """
+    scope = _parts.set(parts)
     try:
         try:
-            return _to_json(value, form)
+            if form != "escaped":
+                return _to_json(value, form)
         except (TypeError, ValueError):
             # The encoder has no hook for NaN or for keys.
             pass
@@ -165,6 +182,14 @@ def dumps(value: object, *, form: Form = "plain", root: str = "payload") -> byte
         raise Invalid(
             f"{root} is not valid JSON: it is circular, or nested too deeply", "INVALID", field=root
         ) from None
+    finally:
+        _parts.reset(scope)
+
+
+def exact_json(value: object, root: str = "payload") -> bytes:
+    """The same as `dumps` in the `exact` form, and faster for arrays."""
+    parts: list[Any] = []
+    return packing.json_of(packing.join(dumps(value, form="exact", root=root, parts=parts), parts))
 
 
 def _plain(value: Any, form: Form, root: str, path: str) -> Any:
@@ -181,11 +206,14 @@ def _plain(value: Any, form: Form, root: str, path: str) -> Any:
         if not isinstance(value, dict):
             # A model has no validator that turns a list back into an array.
             inner: Form = "exact" if form == "plain" and _is_model(value) else form
-            return _plain(_simplified(inner, value), inner, root, path)
+            simplified = _simplified(inner, value)
+            is_tagged = isinstance(simplified, dict) and not (is_record(value) or isinstance(value, Mapping))
+            return _plain(simplified, "exact" if is_tagged and form == "escaped" else inner, root, path)
         keys = [_plain(key, form, root, path) for key in value]
         if any(isinstance(key, list | dict) for key in keys) or len(set(keys)) < len(keys):
             raise TypeError("its keys cannot be written as distinct texts")
-        return {key: _plain(part, form, root, f"{path}.{key}") for key, part in zip(keys, value.values())}
+        members = {key: _plain(part, form, root, f"{path}.{key}") for key, part in zip(keys, value.values())}
+        return {"$dict": list(members.items())} if form == "escaped" and members.keys() & TAGS else members
     except Invalid:
         raise
     except (TypeError, ValueError) as problem:
@@ -198,6 +226,8 @@ def _simplified(form: Form, value: Any) -> Any:
     """Converts the outermost level of a value whose type JSON lacks."""
     if tables.is_missing(value):
         return None
+    if isinstance(value, packing.Elements):
+        return (packing.is_part(value.array) and _as_part(value.array)) or arrays.to_list(value.array)
     if _is_model(value):
         if form == "plain":
             return _plain(value, form, "payload", "")
@@ -216,7 +246,7 @@ def _simplified(form: Form, value: Any) -> Any:
         # Job ids and replay comparisons need the same text in every process.
         return sorted(value, key=partial(_set_order, form))
     if isinstance(value, bytes | bytearray):
-        return {"$bytes": base64.b64encode(value).decode()}
+        return {"$bytes": (len(value) >= packing.SIZE_MIN and _as_part(value)) or base64.b64encode(value).decode()}
     if tables.is_table(value):
         return _table(value, form != "plain")
     if form != "plain" and arrays.is_array(value):
@@ -227,7 +257,7 @@ def _simplified(form: Form, value: Any) -> Any:
             raise TypeError("the array is of a StringDType with missing values; pass a list or a Series")
         # numpy cannot parse the name of `StringDType`, only its code.
         dtype = "T" if array.dtype.kind == "T" else str(array.dtype)
-        return {"$array": dtype, "shape": array.shape, "data": arrays.to_list(array)}
+        return {"$array": dtype, "shape": array.shape, "data": _simplified(form, packing.Elements(array))}
     if callable(getattr(value, "tolist", None)):
         return arrays.to_list(value)
     # pydantic would use up an iterator, and write asterisks for a secret.
@@ -235,6 +265,13 @@ def _simplified(form: Form, value: Any) -> Any:
         with suppress(ValueError):
             return importlib.import_module("pydantic_core").to_jsonable_python(value)
     raise TypeError(f"{type(value).__name__} is not JSON serializable")
+
+
+def _as_part(content: Any) -> dict[str, int] | None:
+    if (parts := _parts.get()) is None:
+        return None
+    parts.append(content)
+    return {packing.MARKER: len(parts) - 1}
 
 
 def _set_order(form: Form, element: Any) -> str:
@@ -248,7 +285,8 @@ def _table(table: Any, is_tagged: bool) -> Any:
         return plain
     for encode in tables.as_columns, tables.as_arrow:
         with suppress(TypeError, ValueError, NotImplementedError, ImportError, OverflowError):
-            if tables.is_equal(table, loads(dumps(tagged := encode(table), form="exact"))):
+            parts: list[Any] = []
+            if tables.is_equal(table, loads(dumps(tagged := encode(table), form="exact", parts=parts), parts)):
                 return tagged
     raise TypeError(f"this {type(table).__name__} would change; install pyarrow, and give each column a single type")
 
@@ -273,20 +311,31 @@ def has_tags(payload: bytes) -> bool:
     return DOLLAR in payload and TAG.search(payload) is not None
 
 
-def loads(payload: bytes) -> Any:
-    return json.loads(payload, object_hook=untagged) if has_tags(payload) else json.loads(payload)
+def loads(payload: packing.Content, parts: Sequence[Any] = ()) -> Any:
+    """With `parts`, the payload is the text of a `dumps` that has collected them."""
+    if isinstance(payload, bytes) and not has_tags(payload):
+        return json.loads(payload)
+    if not parts or not isinstance(payload, bytes):
+        payload, parts = packing.split(payload)
+    return json.loads(payload, object_hook=partial(untagged, parts=parts))
 
 
-def untagged(members: dict[str, Any]) -> Any:
+def untagged(members: dict[str, Any], parts: Sequence[Any] = ()) -> Any:
     """The value that a JSON object stands for. One that only resembles a tagged value is returned unchanged."""
+    if parts and packing.MARKER in members:
+        return parts[members[packing.MARKER]]
     with suppress(TypeError, ValueError, LookupError, OverflowError, SyntaxError, ImportError):
         match members:
             case {"$float": "NaN" | "Infinity" | "-Infinity" as name} if len(members) == 1:
                 return float(name)
             case {"$bytes": str(text)} if len(members) == 1:
                 return base64.b64decode(text, validate=True)
+            case {"$bytes": bytes(content)} if len(members) == 1:
+                return content
+            case {"$dict": [*pairs]} if len(members) == 1 and (own := dict(pairs)).keys() & TAGS:
+                return own
             case {"$array": str(dtype), "shape": shape, "data": data} if len(members) == 3:
-                return importlib.import_module("numpy").array(data, dtype).reshape(shape)
+                return importlib.import_module("numpy").asarray(data, dtype).reshape(shape)
             case {"$series": _} | {"$dataframe": _} | {"$arrow": _}:
                 return tables.untagged(members)
     return members
@@ -294,10 +343,14 @@ def untagged(members: dict[str, Any]) -> Any:
 
 def value_of(event: Event, *, raw: bool = False) -> Any:
     """An event's payload as an array, parsed JSON, text or bytes, whichever it is."""
-    payload, headers = event.payload, event.headers
+    headers = event.headers
     if arrays.DTYPE_HEADER in headers:
         with suppress(Invalid, ImportError):
             return event.array()
+    if not raw and not isinstance(packed := event._content, bytes):
+        with suppress(ValueError):
+            return loads(packed)
+    payload = event.payload
     # An edge copies the header even if it replaces the payload.
     content = headers.get(CONTENT_HEADER) if not event.topic.endswith(".jobs") else None
     # Many handlers return JSON that they have encoded themselves.

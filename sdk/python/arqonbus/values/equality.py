@@ -27,6 +27,8 @@ def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) ->
         except (ValueError, TypeError, RuntimeError):
             pass
     elif arrays.is_array(sent) or arrays.is_array(received):
+        if arrays.is_same(sent, received):
+            return
         sent, received = (arrays.to_list(it) if arrays.is_array(it) else it for it in (sent, received))
     if isinstance(sent, range):
         sent = list(sent)

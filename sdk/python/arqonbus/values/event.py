@@ -133,11 +133,13 @@ class JobOptions(EventOptions, total=False):
     """Jobs with different fairness keys take turns within a priority."""
 
 
-def new_event(payload: Payload = b"", **options: Unpack[JobOptions]) -> _core.NewEvent:
+def new_event(payload: Payload | _core.Packed = b"", **options: Unpack[JobOptions]) -> _core.NewEvent:
     """Builds an event or job for `publish_many`, or a result with options for a handler to return."""
     if type(payload) is dict and not options:
         # The usual job or result is no array, and needs none of the checks below.
         return _core.NewEvent(codec.dumps(payload))
+    if isinstance(payload, _core.Packed):
+        return _core.NewEvent(payload, **_plain(**options))
     payload = arrays.from_tensor(payload)
     content = encoded(payload)
     is_encoded = isinstance(payload, str) or _is_json(payload)

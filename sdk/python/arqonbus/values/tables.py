@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from ..errors import Invalid
 from .arrays import class_of
+from .packing import Elements
 
 
 class Table(Protocol):
@@ -97,7 +98,9 @@ def as_columns(table: Any) -> dict[str, Any]:
     """A Series or DataFrame as its index and columns, each with a name, dtype and data."""
 
     def column(values: Any) -> dict[str, Any]:
-        return {"name": values.name, "dtype": str(values.dtype), "data": values.tolist()}
+        is_numeric = isinstance(values.dtype, class_of("numpy", "dtype")) and values.dtype.kind in "biuf"
+        data = Elements(values.to_numpy()) if is_numeric else values.tolist()
+        return {"name": values.name, "dtype": str(values.dtype), "data": data}
 
     if not is_pandas(table):
         raise TypeError

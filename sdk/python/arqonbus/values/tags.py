@@ -3,26 +3,36 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, get_args
 
-from . import codec, hints
+from . import codec, hints, packing
 
 
 class TaggedPayload:
     """A parsed payload. A tag is restored unless the annotation asks for an object there, and not for the tagged type."""
 
-    def __init__(self, payload: bytes, kind: Any) -> None:
+    def __init__(self, payload: packing.Content, kind: Any, parts: Sequence[Any] = ()) -> None:
+        """For `parts`, see `codec.loads`."""
+        self._fields: dict[int, tuple[Any, dict[str, Any] | None]] = {}
+        self.text, self._parts = (payload, parts) if parts and isinstance(payload, bytes) else packing.split(payload)
+        self._parse(kind)
+        if self._parts and (self._has_own_tags or not self.tag_count):
+            # The user's object must have a list or a text where the part is.
+            self.text, self._parts = packing.json_of(packing.join(self.text, self._parts)), ()
+            self._parse(kind)
+
+    def _parse(self, kind: Any) -> None:
         # By the id of the restored value, which is kept so that its id is not reused.
         self._restored: dict[int, tuple[Any, dict[str, Any]]] = {}
-        self._fields: dict[int, tuple[Any, dict[str, Any] | None]] = {}
+        self._has_own_tags = False
         self.tag_count = 0
-        """The restored values in `value`."""
-        self.value = self._resolve(json.loads(payload, object_hook=self._restore), [kind])
+        """The restored values in `value`. If there is none, `text` is plain JSON."""
+        self.value = self._resolve(json.loads(self.text, object_hook=self._restore), [kind])
 
     def _restore(self, members: dict[str, Any]) -> Any:
-        value = codec.untagged(members)
-        if value is not members:
+        value = codec.untagged(members, self._parts)
+        if value is not members and packing.MARKER not in members:
             self._restored[id(value)] = value, members
             self.tag_count += 1
         return value
@@ -38,6 +48,7 @@ class TaggedPayload:
                 return value
             value = dict(members)
             self.tag_count -= 1
+            self._has_own_tags = True
         if isinstance(value, dict | list):
             for key, part in value.items() if isinstance(value, dict) else enumerate(value):
                 if isinstance(part, dict | list) or id(part) in self._restored:

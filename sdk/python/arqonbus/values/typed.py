@@ -15,7 +15,7 @@ from types import UnionType
 from typing import Annotated, Any, Literal, NewType, NotRequired, Required, Union, get_args, get_origin
 
 from ..errors import Invalid
-from . import codec, hints, unions
+from . import codec, hints, packing, unions
 from .arrays import class_of
 from .tags import TaggedPayload
 
@@ -27,10 +27,10 @@ Rules = Literal["default", "pydantic"]
 """`pydantic` leaves unions alone."""
 
 
-def decode(payload: bytes, kind: Any, raw: bool = False) -> Any:
+def decode(payload: packing.Content, kind: Any, raw: bool = False) -> Any:
     """Implements `Event.json`."""
     if kind is None:
-        return json.loads(payload) if raw else codec.loads(payload)
+        return json.loads(packing.json_of(payload)) if raw else codec.loads(payload)
     # `Literal[1] | str` equals `str | Literal[1]`, but the order decides.
     return _cached_reader(kind, repr(kind), "default").read(payload, raw=raw)
 
@@ -50,10 +50,17 @@ class Reader:
         self._schema, self._validator = adapter.core_schema, adapter.validator
         self._parsed_validators: dict[bool, Any] = {}
 
-    def read(self, payload: bytes, *, raw: bool = False) -> Any:
-        """Reads JSON in pydantic's strict mode, in which a text is no number. A model keeps its own mode."""
-        if not raw and codec.has_tags(payload) and (tagged := TaggedPayload(payload, self._kind)).tag_count:
-            return self.read_parsed(tagged.value)
+    def read(self, payload: packing.Content, parts: abc.Sequence[Any] = (), *, raw: bool = False) -> Any:
+        """Reads JSON in pydantic's strict mode, in which a text is no number. A model keeps its own mode.
+
+        For `parts`, see `codec.loads`.
+        """
+        if raw:
+            payload = packing.json_of(payload)
+        elif not isinstance(payload, bytes) or codec.has_tags(payload):
+            if (tagged := TaggedPayload(payload, self._kind, parts)).tag_count:
+                return self.read_parsed(tagged.value)
+            payload = tagged.text
         try:
             return self._validator.validate_json(payload, by_name=True)
         except ValueError as problem:
@@ -237,7 +244,7 @@ def _array(numpy: Any, dtype: Any, value: Any) -> Any:
     if not isinstance(value, list | numpy.ndarray):
         raise TypeError
     array = numpy.asarray(value, dtype)
-    if dtype is not None and array.dtype.kind in "biu" and not numpy.array_equal(array, value):
+    if array is not value and dtype is not None and array.dtype.kind in "biu" and not numpy.array_equal(array, value):
         raise ValueError
     return array
 

@@ -1,0 +1,80 @@
+//! Arrays as nested JSON lists.
+
+use memchr::memmem;
+
+use super::{Element, Part};
+
+const TAG: &[u8] = br#"{"$array":""#;
+
+/// Appends an array that has at least one element. `None` if `json` has grown beyond `size_max`.
+pub(super) fn write(element: Element, shape: &[u64], bytes: &[u8], size_max: usize, json: &mut Vec<u8>) -> Option<()> {
+    let Some((count, inner)) = shape.split_first() else {
+        element.write(bytes, json);
+        return Some(());
+    };
+    let mut separator = b'[';
+    for row in bytes.chunks_exact(bytes.len() / *count as usize) {
+        json.push(std::mem::replace(&mut separator, b','));
+        match inner {
+            [] => element.write(row, json),
+            _ => write(element, inner, row, size_max, json)?,
+        }
+        if json.len() > size_max {
+            return None;
+        }
+    }
+    json.push(b']');
+    Some(())
+}
+
+/// The text without the data of its arrays, and those as parts with their bytes. `None` if it has none.
+pub(super) fn extract(json: &[u8]) -> Option<(Vec<u8>, Vec<(Part, Vec<u8>)>)> {
+    let mut text = Vec::new();
+    let mut found = Vec::new();
+    let mut start = 0;
+    // Inside a string, the quotes would be escaped.
+    for tag in memmem::find_iter(json, TAG) {
+        let mut rest = &json[tag + TAG.len()..];
+        let Some((element, part)) = read_layout(&mut rest) else { continue };
+        let data_start = json.len() - rest.len();
+        let mut bytes = Vec::new();
+        if read(element, &part.shape, &mut rest, &mut bytes).is_some() && rest.starts_with(b"}") {
+            text.extend_from_slice(&json[start..data_start]);
+            found.push((Part { position: text.len() as u64, ..part }, bytes));
+            start = json.len() - rest.len();
+        }
+    }
+    (!found.is_empty()).then(|| ([&text, &json[start..]].concat(), found))
+}
+
+fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
+    *rest = rest.strip_prefix(expected)?;
+    Some(())
+}
+
+/// Takes the text before the first of the bytes `ends`.
+fn take_until<'a>(rest: &mut &'a [u8], ends: [u8; 2]) -> Option<&'a str> {
+    let taken;
+    (taken, *rest) = rest.split_at(rest.iter().position(|byte| ends.contains(byte))?);
+    str::from_utf8(taken).ok()
+}
+
+/// Reads from the name of the type up to the data.
+fn read_layout(rest: &mut &[u8]) -> Option<(Element, Part)> {
+    let dtype = take_until(rest, [b'"'; 2])?;
+    let element = Element::named(dtype)?;
+    skip(rest, br#"","shape":["#)?;
+    let shape = take_until(rest, [b']', b'{'])?.split(',').map(|count| count.parse().ok()).collect::<Option<_>>()?;
+    skip(rest, br#"],"data":"#)?;
+    let part = Part { position: 0, dtype: dtype.to_owned(), shape };
+    part.size().map(|_| (element, part))
+}
+
+fn read(element: Element, shape: &[u64], rest: &mut &[u8], bytes: &mut Vec<u8>) -> Option<()> {
+    let Some((count, inner)) = shape.split_first() else { return element.read(take_until(rest, *b",]")?, bytes) };
+    for index in 0..*count {
+        skip(rest, if index == 0 { b"[" } else { b"," })?;
+        read(element, inner, rest, bytes)?;
+    }
+    skip(rest, b"]")
+}
