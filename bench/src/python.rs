@@ -1,4 +1,4 @@
-//! `arqon-bench python`: compares the Python SDK with the Rust SDK, nats-py, Celery and DBOS.
+//! `arqon-bench python`: compares the Python SDK with the Rust SDK, nats-py, Celery, DBOS and Ray.
 //!
 //! | case | measures |
 //! |---|---|
@@ -37,7 +37,7 @@ use crate::{
 const PROGRAM: &str = include_str!("python/client.py");
 const BATCH: u64 = 1_000;
 const SIZE: usize = 1_024;
-const CASES: [&str; 14] = [
+const CASES: [&str; 15] = [
     "batches",
     "send",
     "work",
@@ -47,6 +47,7 @@ const CASES: [&str; 14] = [
     "history",
     "celery",
     "dbos",
+    "ray",
     "fairness",
     "partitions",
     "idle",

@@ -108,12 +108,16 @@ def wheel(settings: Settings) -> Iterator[Line]:
     yield "size of the extension", "MB", size / 1e6, f"build profile: {profile}"
 
 
-def call(python: str, count: int, pids: list[int], **variables: str) -> list[float]:
-    with running(python, "-m", "task_queues", str(count), *map(str, pids), **variables) as caller:
+def figures_of(*command: str, **variables: str) -> list[float]:
+    with running(*command, **variables) as caller:
         output, _ = caller.communicate()
     if caller.returncode:
         sys.exit(f"the caller exited with code {caller.returncode}")
     return [float(word) for word in output.split()]
+
+
+def call(python: str, count: int, pids: list[int], **variables: str) -> list[float]:
+    return figures_of(python, "-m", "task_queues", str(count), *map(str, pids), **variables)
 
 
 def free_port() -> int:
@@ -121,12 +125,18 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def on_arqonbus(settings: Settings, **variables: str) -> list[float]:
-    with running(sys.executable, "-m", "arqonbus", "worker", "task_queues:app", **variables) as worker:
-        figures = call(sys.executable, settings.count, [worker.pid, *settings.nodes], **variables)
+@contextmanager
+def serving(app: str, **variables: str) -> Iterator[int]:
+    """The id of a worker process. It stops gracefully, so that the next worker gets all jobs."""
+    with running(sys.executable, "-m", "arqonbus", "worker", app, **variables) as worker:
+        yield worker.pid
         worker.terminate()
         worker.wait(TIMEOUT)
-        return figures
+
+
+def on_arqonbus(settings: Settings, **variables: str) -> list[float]:
+    with serving("task_queues:app", **variables) as worker:
+        return call(sys.executable, settings.count, [worker, *settings.nodes], **variables)
 
 
 def on_celery(settings: Settings, pool: str, fsyncs: bool) -> list[float]:
@@ -200,6 +210,30 @@ def dbos(settings: Settings) -> Iterator[Line]:
         "ArqonBus, replay_safe": partial(on_arqonbus, settings, BENCH_STEPS="replay_safe"),
     }
     return compare(settings, sides, ROUND_UNITS)
+
+
+def ray(settings: Settings) -> Iterator[Line]:
+    has_peer = not os.environ.get("BENCH_WITHOUT_RAY")
+    if missing := [name for name in ["numpy", "pandas", "pyarrow"] + ["ray"] * has_peer if not find_spec(name)]:
+        sys.exit(f"the ray case needs more packages: pip install {' '.join(missing)}")
+    from workloads import ROWS
+
+    wanted = (os.environ.get("BENCH_ROWS") or ",".join(ROWS)).split(",")
+    if unknown := [row for row in wanted if row not in ROWS]:
+        sys.exit(f"BENCH_ROWS: unknown row {unknown[0]!r}; choose from {', '.join(ROWS)}")
+    rows = [row for row in ROWS if row in wanted]
+    caller = partial(figures_of, sys.executable, "-c", f"import workloads; workloads.main({rows})")
+
+    def own() -> list[float]:
+        seed = str(uuid4().int)
+        with serving("workloads:app", BENCH_SEED=seed):
+            return caller(BENCH_SEED=seed)
+
+    sides: dict[str, Callable[[], list[float]]] = {"ArqonBus": own}
+    if has_peer:
+        sides["Ray"] = partial(caller, BENCH_ON_RAY="1")
+    units = {figure: unit for row in rows for figure, unit in ROWS[row][1].items()}
+    return compare(replace(settings, rounds=(settings.rounds + 1) // 2), sides, units)
 
 
 def fairness(settings: Settings) -> Iterator[Line]:
@@ -288,7 +322,7 @@ def idle(settings: Settings) -> Iterator[Line]:
 
 
 def stream(settings: Settings) -> Iterator[Line]:
-    with running(sys.executable, "-m", "arqonbus", "worker", "streaming:app"):
+    with serving("streaming:app"):
         streaming.item_latencies(1)
         sides = {"item": streaming.item_latencies, "publish": streaming.publish_latencies}
         medians = {name: partial(lambda run: [median(run(PACED_COUNT)) * 1e3], run) for name, run in sides.items()}
@@ -321,7 +355,7 @@ def questions(settings: Settings) -> Iterator[Line]:
         assert job.result(TIMEOUT)
         return time.monotonic() - began
 
-    with running(sys.executable, "-m", "arqonbus", "worker", "streaming:app"):
+    with serving("streaming:app"):
         streaming.item_latencies(1)
         yield "CPU of the nodes: no question", "cores", idle_cores(), ""
         jobs = [streaming.review.submit(order) for order in range(QUESTION_COUNT)]
@@ -335,5 +369,5 @@ def questions(settings: Settings) -> Iterator[Line]:
 
 
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (wheel, celery, dbos, fairness, partitions, idle, stream, questions)}
+    cases = {case.__name__: case for case in (wheel, celery, dbos, ray, fairness, partitions, idle, stream, questions)}
     print(json.dumps(list(cases[sys.argv[1]](Settings(**json.loads(sys.argv[2]))))))

@@ -9,11 +9,12 @@ use tokio::process::Command;
 use super::{BATCH, PythonArgs, text};
 use crate::{local::temporary_directory, scale::table::Line};
 
-pub const CASES: [&str; 7] = ["celery", "dbos", "fairness", "partitions", "idle", "stream", "questions"];
-const FILES: [(&str, &str); 3] = [
+pub const CASES: [&str; 8] = ["celery", "dbos", "ray", "fairness", "partitions", "idle", "stream", "questions"];
+const FILES: [(&str, &str); 4] = [
     ("streaming.py", include_str!("streaming.py")),
     ("scenarios.py", include_str!("scenarios.py")),
     ("task_queues.py", include_str!("task_queues.py")),
+    ("workloads.py", include_str!("workloads.py")),
 ];
 const UNITS: [&str; 7] = ["1/s", "us", "ms", "s", "x", "cores", "MB"];
 
