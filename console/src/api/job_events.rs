@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arqon_proto::{Need, wire};
+use arqon_proto::{Need, provenance::ITEMS_HEADER, wire};
 use arqon_sdk::{EventsPosition, JobEvent, JobEventKind, JobEvents, JobOutcome};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
@@ -114,6 +114,9 @@ impl Follower {
 
 fn message(name: &str, id: Option<&EventsPosition>, data: impl Display) -> String {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    // Some clients split lines at these too. In JSON they occur only inside strings.
+    let data =
+        data.to_string().replace('\u{85}', r"\u0085").replace('\u{2028}', r"\u2028").replace('\u{2029}', r"\u2029");
     format!("{id}event: {name}\ndata: {data}\n\n")
 }
 
@@ -138,7 +141,8 @@ async fn messages(call: &Call, JobEvent { position, kind }: JobEvent) -> Result<
                 JobOutcome::Settled => (wire::JobState::Done, None),
                 JobOutcome::Gone => (wire::JobState::Gone, None),
             };
-            if let Some(result) = &mut result {
+            // The reader has the items already.
+            if let Some(result) = result.as_mut().filter(|result| !result.headers.contains_key(ITEMS_HEADER)) {
                 events::load_payload(call, result).await;
             }
             let state = jobs::state_name(state, result.as_ref());

@@ -119,7 +119,7 @@ class Restarted(BusError):
 
 
 class AlreadyAnswered(BusError):
-    """The question has an answer, and the message says whose. Also raised if it has expired or was cancelled."""
+    """The question has an answer, and the message says whose."""
 
 
 _CLASSES: dict[str, type[BusError]] = {

@@ -1,8 +1,8 @@
 //! The events of a job's pipeline.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
-use arqon_sdk::{Error, EventsPosition, JobEvent, JobEventKind};
+use arqon_sdk::{EventsPosition, JobEvent, JobEventKind};
 use pyo3::prelude::*;
 use tokio::sync::Mutex;
 
@@ -13,13 +13,7 @@ use crate::{
 };
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct JobEvents(ProcessLocal<Arc<Mutex<Reader>>>);
-
-struct Reader {
-    events: arqon_sdk::JobEvents,
-    /// An error waits here until the caller has the events before it.
-    received: VecDeque<Result<JobEvent, Error>>,
-}
+pub struct JobEvents(ProcessLocal<Arc<Mutex<arqon_sdk::JobEvents>>>);
 
 /// What an event has besides its kind.
 #[derive(IntoPyObject)]
@@ -32,7 +26,7 @@ enum Content {
 impl JobEvents {
     pub fn new(job: &arqon_sdk::JobHandle, after: Option<EventsPosition>) -> Self {
         let _runtime = Process::current().runtime.enter();
-        Self(ProcessLocal::new(Arc::new(Mutex::new(Reader { events: job.events(after), received: VecDeque::new() }))))
+        Self(ProcessLocal::new(Arc::new(Mutex::new(job.events(after)))))
     }
 }
 
@@ -42,13 +36,8 @@ impl JobEvents {
         let reader = self.0.get()?.clone();
         let timeout = seconds_of("timeout", timeout.unwrap_or(f64::INFINITY))?;
         Ok(Pending::new(async move {
-            let Reader { events, received } = &mut *reader.lock().await;
-            if received.is_empty() {
-                let Some(batch) = within(timeout, events.next_batch()).await else { return Ok(None) };
-                *received = batch.into();
-            }
-            let count = received.iter().position(Result::is_err).map_or(received.len(), |index| index.max(1));
-            received.drain(..count).map(|event| event.map(fields)).collect::<Result<Vec<_>, _>>().map(Some)
+            let batch = within(timeout, reader.lock().await.next_batch()).await.transpose()?;
+            Ok(batch.map(|batch| Vec::from_iter(batch.into_iter().map(fields))))
         }))
     }
 }

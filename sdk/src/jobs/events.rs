@@ -5,6 +5,8 @@
 mod follower;
 mod position;
 
+use std::collections::VecDeque;
+
 use arqon_proto::wire;
 use bytes::Bytes;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -14,8 +16,8 @@ pub use self::position::EventsPosition;
 use super::handle::{JobHandle, JobOutcome};
 use crate::error::Error;
 
-/// The events that are read ahead of the caller.
-const BUFFERED_COUNT_MAX: usize = 256;
+/// The events of about one page. The follower reads one such batch ahead of the caller.
+type Batch = Vec<Result<JobEvent, Error>>;
 
 /// Something that has happened in a pipeline.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,7 +46,8 @@ pub enum JobEventKind {
 /// Created by [`JobHandle::events`].
 #[derive(Debug)]
 pub struct JobEvents {
-    events: mpsc::Receiver<Result<JobEvent, Error>>,
+    batches: mpsc::Receiver<Batch>,
+    received: VecDeque<Result<JobEvent, Error>>,
     /// Dropping it ends the task.
     _follower: JoinSet<()>,
 }
@@ -69,8 +72,12 @@ impl JobHandle {
     /// ```
     #[must_use]
     pub fn events(&self, after: Option<EventsPosition>) -> JobEvents {
-        let (sender, events) = mpsc::channel(BUFFERED_COUNT_MAX);
-        JobEvents { events, _follower: JoinSet::from_iter([Follower::new(self.clone(), after, sender).run()]) }
+        let (sender, batches) = mpsc::channel(1);
+        JobEvents {
+            batches,
+            received: VecDeque::new(),
+            _follower: JoinSet::from_iter([Follower::new(self.clone(), after, sender).run()]),
+        }
     }
 }
 
@@ -78,15 +85,25 @@ impl JobEvents {
     /// Waits for the next event, through outages. Returns `None` after [`JobEventKind::End`]. Cancel-safe.
     ///
     /// # Errors
-    /// As [`JobHandle::result`]. No event follows.
+    /// As [`JobHandle::result`]. [`Error::Invalid`] if the position is that of another pipeline. No event follows.
     pub async fn next(&mut self) -> Result<Option<JobEvent>, Error> {
-        self.events.recv().await.transpose()
+        self.receive().await;
+        self.received.pop_front().transpose()
     }
 
-    /// Like [`JobEvents::next`], with all further events that have arrived. Empty after the end.
-    pub async fn next_batch(&mut self) -> Vec<Result<JobEvent, Error>> {
-        let mut events = Vec::new();
-        self.events.recv_many(&mut events, BUFFERED_COUNT_MAX).await;
-        events
+    /// Like [`JobEvents::next`], with the further events that have arrived. Empty after the end.
+    ///
+    /// # Errors
+    /// As [`JobEvents::next`], once the events before the error have been returned.
+    pub async fn next_batch(&mut self) -> Result<Vec<JobEvent>, Error> {
+        self.receive().await;
+        let count = self.received.iter().position(Result::is_err).map_or(self.received.len(), |index| index.max(1));
+        self.received.drain(..count).collect()
+    }
+
+    async fn receive(&mut self) {
+        if self.received.is_empty() {
+            self.received = self.batches.recv().await.unwrap_or_default().into();
+        }
     }
 }

@@ -209,8 +209,8 @@ impl JobHandle {
     /// operator id. Needs the permission `answer`.
     ///
     /// # Errors
-    /// `ALREADY_EXISTS`, naming who has answered first, or if the question has expired or was cancelled.
-    /// `VALIDATION_ERROR` if the answer does not fit the queue's schema. Otherwise as [`JobHandle::describe`].
+    /// `ALREADY_EXISTS`, naming who has answered first. `VALIDATION_ERROR` if the question has expired or was cancelled,
+    /// or the answer does not fit the queue's schema. Otherwise as [`JobHandle::describe`].
     pub async fn answer(&self, json: impl Into<bytes::Bytes>) -> Result<String, Error> {
         let (topic_id, recoveries) = self.topic_identity().await?;
         let request = wire::AnswerJob {

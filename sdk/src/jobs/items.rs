@@ -55,7 +55,7 @@ impl ItemWriter {
     }
 
     pub(crate) fn confirm(&mut self, sent: Option<&ItemPart>) {
-        if let (Some(size), Some(sent)) = (&mut self.sent_size, sent.filter(|sent| sent.stream == self.stream)) {
+        if let (Some(size), Some(sent)) = (&mut self.sent_size, sent) {
             *size += sent.lines.len();
         }
     }
@@ -64,12 +64,9 @@ impl ItemWriter {
         self.sent_size = None;
     }
 
-    pub(crate) fn into_result(self) -> NewEvent {
-        let mut array = self.lines;
-        array.pop();
+    pub(crate) fn result(&self) -> NewEvent {
+        let mut array = [b"[", self.lines.strip_suffix(b"\n").unwrap_or_default(), b"]"].concat();
         array.iter_mut().for_each(|byte| *byte = if *byte == b'\n' { b',' } else { *byte });
-        array.insert(0, b'[');
-        array.push(b']');
         NewEvent::new(array)
             .header(ITEMS_HEADER, format!("{:x}/{}", self.stream, self.count))
             .outcome(Outcome::Succeeded)
@@ -141,7 +138,7 @@ mod tests {
             let repeated = parts_of(&mut writer).into_iter().flat_map(|part| [part.clone(), part]);
             let read = Vec::from_iter(repeated.flat_map(|part| reader.add(&part)).map(|(_, item)| item));
             assert_eq!(read, items);
-            assert_eq!(split_result(&writer.into_result().payload).unwrap(), items);
+            assert_eq!(split_result(&writer.result().payload).unwrap(), items);
         }
     }
 

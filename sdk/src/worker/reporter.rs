@@ -139,12 +139,10 @@ impl Reporter {
         added
     }
 
-    /// The job's result: the JSON array of its items. It takes them, so call it once.
+    /// The job's result: the JSON array of its items.
     #[must_use]
     pub fn items_result(&self) -> NewEvent {
-        let mut items = ItemWriter::default();
-        self.0.buffer.send_modify(|buffer| items = std::mem::take(&mut buffer.items));
-        items.into_result()
+        self.0.buffer.borrow().items.result()
     }
 
     fn add(&self, change: impl FnOnce(&mut Buffer)) {

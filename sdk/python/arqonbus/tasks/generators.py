@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
 from contextlib import aclosing, closing
 from typing import Any, NamedTuple
 
@@ -39,9 +39,12 @@ class Collector:
         return call_async if inspect.isasyncgenfunction(function) or inspect.iscoroutinefunction(function) else call
 
     def _collected(self, value: Any) -> Any:
-        if inspect.isgenerator(value):
-            return self._collect(current.get()[0], value)
-        return self._collect_async(current.get()[0], value) if inspect.isasyncgen(value) else value
+        if isinstance(value, Iterator):
+            return self._collect(current.get()[0], value if isinstance(value, Generator) else (item for item in value))
+        if isinstance(value, AsyncIterator):
+            items = value if isinstance(value, AsyncGenerator) else (item async for item in value)
+            return self._collect_async(current.get()[0], items)
+        return value
 
     def _collect(self, execution: Execution, items: Generator[Any, Any, Any]) -> Encoded:
         with closing(items):

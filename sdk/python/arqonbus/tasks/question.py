@@ -43,7 +43,7 @@ class QuestionHandle(TaskHandle[R]):
     def answer(self, value: R) -> None:
         """Stores the answer, and who gave it: the subject of the token, which needs the permission `answer`.
 
-        Raises `Invalid` for a value of another type, and `AlreadyAnswered` if it is too late.
+        Raises `AlreadyAnswered`, or `Invalid` if the value has another type or the question has expired or was cancelled.
         """
         run_blocking(self._answer(blocking, value))
 
@@ -101,6 +101,10 @@ class Question(Task[P, R, NoReturn], Generic[P, R]):
     @cached_property
     def _answer_schema(self) -> str | None:
         return json.dumps(self._signature.result_schema())
+
+    def _call(self, arguments: Arguments) -> Call[R]:
+        """With the defaults, which no worker would add."""
+        return super()._call(arguments | {name: it for name, it in self._signature.defaults.items() if name not in arguments})
 
     def _handle(self, job: JobHandle) -> QuestionHandle[R]:
         return QuestionHandle(self, job)

@@ -24,7 +24,7 @@ class Refund:
 @pytest.fixture
 def approve(app):
     @app.question(ttl="3d")
-    def approve(refund: Refund) -> bool: ...
+    def approve(refund: Refund, currency: str = "EUR") -> bool: ...
 
     return approve
 
@@ -64,7 +64,7 @@ def test_a_join_waits_for_the_answer_at_any_depth(app, approve, depth):
     app.start()
     job = review.submit(Refund(7), depth)
     question = first_pending(approve)
-    assert question.arguments == {"refund": Refund(7)}
+    assert question.arguments == {"refund": Refund(7), "currency": "EUR"}
     assert (question.status().wait_reason, question.answered_by()) == ("answer", None)
     approve.job(question.reference).answer(True)
     assert job.result(20) is True
@@ -125,8 +125,8 @@ def test_an_answer_passes_the_policies_of_the_results(app, local_bus):
 def test_an_expired_or_cancelled_question_takes_no_answer(approve):
     expired, cancelled = approve.options(ttl=0.001).submit(Refund(1)), approve.submit(Refund(2))
     assert cancelled.cancel("withdrawn")
-    for job, error in [(expired, "EXPIRED"), (cancelled, "CANCELLED: withdrawn")]:
-        with pytest.raises(AlreadyAnswered, match=error):
+    for job, error in [(expired, "EXPIRED: it was not answered"), (cancelled, "CANCELLED: withdrawn")]:
+        with pytest.raises(Invalid, match=error):
             job.answer(True)
         with pytest.raises(JobFailed, match=error):
             job.result(TIMEOUT)

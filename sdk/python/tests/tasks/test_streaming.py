@@ -142,7 +142,7 @@ def test_events_follow_a_pipeline_and_resume_after_any_of_them(app):
     @app.task
     def words(text: str) -> Iterator[str]:
         current_job().progress(1, 2)
-        yield from text.split()
+        return iter(text.split())
 
     @app.task
     def begin(text: str) -> Call[list[str]]:
@@ -161,6 +161,12 @@ def test_events_follow_a_pipeline_and_resume_after_any_of_them(app):
     assert list(job.stream()) == ["a", "b"]
     with pytest.raises(Invalid, match="after"):
         next(job.events(after="7"))
+    other = begin.submit("c d")
+    for _ in "open", "ended":
+        for event in events:
+            with pytest.raises(Invalid, match="another pipeline"):
+                next(other.events(after=event.id))
+        other.result()
 
 
 def test_a_task_that_returns_its_list_streams_it_and_another_is_refused(app):

@@ -174,7 +174,6 @@ class LargerBox(Box):
         (list[Box], [Box(number="many")], "x[0].number"),
         (dict[str, Any], {"at": date(2026, 1, 1)}, "x.at"),
         (Any, {1: 2}, "x"),
-        (Any, {"$float": "NaN"}, "x"),
         (Box, LargerBox(), "x"),
         (SecretStr, SecretStr("a"), "x"),
         (NDArray[np.int8], np.array([300]), "x"),

@@ -6,7 +6,7 @@ use arqon_proto::wire::{self, JobDescription, JobState, frame::Body};
 use bytes::Bytes;
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{EventsPosition, JobEvent, JobEventKind};
+use super::{Batch, EventsPosition, JobEvent, JobEventKind};
 use crate::{
     error::Error,
     event::Event,
@@ -18,6 +18,9 @@ use crate::{
         queue::describe_queue,
     },
 };
+
+/// The items of a result in one batch.
+const BATCH_COUNT_MAX: usize = 1_024;
 
 /// Which reported items a reader gets. One that comes late is spared the attempts that are known to be over.
 #[derive(Clone, Copy)]
@@ -60,41 +63,36 @@ struct Reading {
 
 pub(super) struct Follower {
     step: JobHandle,
-    /// After the last event that the reader has. The step is announced if this names another.
+    /// After the last event that the reader has.
     position: EventsPosition,
-    events: mpsc::Sender<Result<JobEvent, Error>>,
+    /// Until it has reached the step at which the reader resumes. It walks there from the first step, because a
+    /// position from a web client must not lead to the events of another user's job.
+    is_seeking: bool,
+    batch: Batch,
+    batches: mpsc::Sender<Batch>,
 }
 
 impl Follower {
-    pub(super) fn new(
-        job: JobHandle,
-        after: Option<EventsPosition>,
-        events: mpsc::Sender<Result<JobEvent, Error>>,
-    ) -> Self {
-        let resumed = after.as_ref().map(|after| {
-            JobHandle::new(
-                job.router.clone(),
-                job.results.clone(),
-                after.topic.clone(),
-                after.partition,
-                after.offset,
-                0,
-            )
-        });
-        Self { step: resumed.unwrap_or(job), position: after.unwrap_or_default(), events }
+    pub(super) fn new(job: JobHandle, after: Option<EventsPosition>, batches: mpsc::Sender<Batch>) -> Self {
+        Self { step: job, is_seeking: after.is_some(), position: after.unwrap_or_default(), batch: Vec::new(), batches }
     }
 
     pub(super) async fn run(mut self) {
-        if !self.position.is_end
-            && let Err(error) = self.follow_pipeline().await
-        {
-            let _ = self.events.send(Err(error)).await;
+        if let Err(error) = self.follow_pipeline().await {
+            self.batch.push(Err(error));
         }
+        self.flush().await;
     }
 
-    async fn emit(&self, kind: JobEventKind) {
-        // The receiver is dropped together with this task.
-        let _ = self.events.send(Ok(JobEvent { position: self.position.clone(), kind })).await;
+    fn emit(&mut self, kind: JobEventKind) {
+        self.batch.push(Ok(JobEvent { position: self.position.clone(), kind }));
+    }
+
+    async fn flush(&mut self) {
+        if !self.batch.is_empty() {
+            // The receiver is dropped together with this task.
+            let _ = self.batches.send(std::mem::take(&mut self.batch)).await;
+        }
     }
 
     async fn follow_pipeline(&mut self) -> Result<(), Error> {
@@ -111,8 +109,12 @@ impl Follower {
                 None => break JobOutcome::Gone,
             }
         };
-        self.position.is_end = true;
-        self.emit(JobEventKind::End(outcome)).await;
+        if self.is_seeking {
+            return Err(foreign_position());
+        }
+        if !std::mem::replace(&mut self.position.is_end, true) {
+            self.emit(JobEventKind::End(outcome));
+        }
         Ok(())
     }
 
@@ -122,9 +124,21 @@ impl Follower {
         step.with_retries(|| describe_queue(&step.router, topic)).await?;
         let has_results = step.with_retries(|| step.results_partition()).await?.is_some();
         let job = step.with_retries(|| step.describe()).await?;
-        if self.position.step() != (topic, partition, job.offset) {
+        let (known_topic, known_partition, known_offset) = self.position.step();
+        let is_in_partition = (known_topic, known_partition) == (topic, partition);
+        let is_resumed = self.is_seeking && is_in_partition && known_offset == job.offset;
+        let is_retry = is_in_partition && job.retry_of.is_some_and(|run| known_offset <= run);
+        if self.is_seeking && !is_resumed && !is_retry {
+            return if has_ended(&job) { step.stored_result().await } else { Err(foreign_position()) };
+        }
+        self.is_seeking = false;
+        if !is_resumed {
+            self.switch_to(0);
             self.position = EventsPosition { topic: topic.into(), partition, offset: job.offset, ..Default::default() };
-            self.emit(JobEventKind::Step).await;
+            self.emit(JobEventKind::Step);
+            self.flush().await;
+        } else if self.position.is_end {
+            return Ok(JobOutcome::Settled);
         }
         let request = wire::ReadJobLog {
             topic: topic.to_owned(),
@@ -173,35 +187,36 @@ impl Follower {
                 reading.report_count += 1;
                 if reading.report_count > self.position.report_count {
                     self.position.report_count += 1;
-                    self.emit(JobEventKind::Report(Box::new(report))).await;
+                    self.emit(JobEventKind::Report(Box::new(report)));
                 }
             }
             for (index, item) in part.map(|part| reading.items.add(&part)).unwrap_or_default() {
-                self.switch_to(reading.items.stream).await;
-                self.emit_item(index, item).await;
+                self.switch_to(reading.items.stream);
+                self.emit_item(index, item);
             }
         }
+        self.flush().await;
     }
 
     /// Tells the reader to discard its items if they are of another stream.
-    async fn switch_to(&mut self, stream: u64) {
+    fn switch_to(&mut self, stream: u64) {
         if std::mem::replace(&mut self.position.stream, stream) != stream && self.position.item_count > 0 {
             self.position.item_count = 0;
-            self.emit(JobEventKind::Restart).await;
+            self.emit(JobEventKind::Restart);
         }
     }
 
-    async fn emit_item(&mut self, index: u64, item: Bytes) {
+    fn emit_item(&mut self, index: u64, item: Bytes) {
         if index == self.position.item_count {
             self.position.item_count += 1;
-            self.emit(JobEventKind::Item(item)).await;
+            self.emit(JobEventKind::Item(item));
         }
     }
 
     /// Makes the reader's items those of the job's successful result.
     async fn complete_items(&mut self, result: Box<Event>) -> Result<JobOutcome, Error> {
         let (stream, count) = items_of(&result).unwrap_or_default();
-        self.switch_to(stream).await;
+        self.switch_to(stream);
         if self.position.item_count < count {
             let payload = match result.payload_reference() {
                 None => result.payload.clone(),
@@ -211,11 +226,18 @@ impl Follower {
                 },
             };
             for (index, item) in (0..).zip(split_result(&payload)?) {
-                self.emit_item(index, item).await;
+                self.emit_item(index, item);
+                if self.batch.len() >= BATCH_COUNT_MAX {
+                    self.flush().await;
+                }
             }
         }
         Ok(JobOutcome::Result(result))
     }
+}
+
+fn foreign_position() -> Error {
+    Error::invalid("after", "is the id of an event of another pipeline")
 }
 
 async fn read_page(step: &JobHandle, request: &wire::ReadJobLog) -> Result<wire::JobLog, Error> {
