@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import time
 from base64 import b64encode
 from collections import Counter
@@ -22,13 +23,15 @@ from .. import _core
 from ..bus.sync import BusClient
 from ..client import side_calls
 from ..client.handles import HANDOVER_HEADER, HANDOVER_SCHEMA, JobHandle
-from ..client.parents import child
+from ..client.parents import child, parent_of
 from ..client.resumption import Location, resume, retry_steps
 from ..errors import AccessDenied, BusError, OffsetOutOfRange
 from ..runtime.connection import logger
 from ..runtime.context import current, running_step
+from ..runtime.dispatcher import outcome
 from ..runtime.effects import scoped_job
 from ..runtime.locks import cached_property
+from ..runtime.threads import starters
 from ..runtime.waiting import run_blocking
 from ..sweeps.base import RERUN_HEADER
 from ..values.event import JobOptions, new_event
@@ -100,7 +103,12 @@ class Call(Generic[R_co]):
 
     async def submit_async(self) -> TaskHandle[R_co]:
         """Like `submit`, without blocking the event loop."""
-        return await asyncio.to_thread(self.submit)
+        bus, task = self.task.app._clients.get(os.getpid()), self.task
+        is_open = task.topic in task.app._queues and bus is not None and task.topic in bus._connection.producers
+        # Only a plain call is a single request. One in a job is recorded, and may have been made by an earlier attempt.
+        if bus is None or not is_open or self.members is not None or task._job_options.get("job_id") or _is_in_job(bus):
+            return await asyncio.to_thread(self.submit)
+        return task._handle(bus.job(await outcome(bus._producer(task.topic).submit(self._event()))))
 
     def _digest(self) -> str:
         members = "".join(sorted(member._digest() for member in self.members or ()))
@@ -314,6 +322,10 @@ class Call(Generic[R_co]):
 
     def __repr__(self) -> str:
         return f"Call({self.task.name})"
+
+
+def _is_in_job(bus: BusClient) -> bool:
+    return bool(current.get() or starters() or parent_of(bus))
 
 
 def _digest(start: bytes, rest: bytes = b"") -> str:
