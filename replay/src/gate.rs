@@ -2,11 +2,12 @@
 //!
 //! ```text
 //!   comparison  the findings of one replay      condition  what `--if` requires, and what it waives
-//!   judgement   findings, their names, and the decision
+//!   judgement   findings, their names, and the decision      joins  those that wait for an answer
 //! ```
 
 mod comparison;
 mod condition;
+mod joins;
 mod judgement;
 
 use arqon_admin::{Control, Error, counted};
@@ -15,6 +16,7 @@ use arqon_proto::wire::{AppPhase, ReplayPhase, VersionVerdict};
 use arqon_sdk::Client;
 
 use self::comparison::Compared;
+pub(crate) use self::joins::Mismatch;
 pub use self::judgement::{Finding, FindingState, Judgement, task_of};
 use crate::candidate::{Candidate, CandidateQueue};
 use crate::diff::compare;
@@ -75,11 +77,15 @@ pub async fn preview_promotion(
     options.judge(&compare(client, control, name, &live, options.check.diff.clone(), true, &|_| {}).await?)
 }
 
-/// What the gate finds in all comparisons of a version, and in what they have not run.
+/// What the gate finds in all comparisons of a version, in what they have not run, and in the joins that wait.
 ///
 /// # Errors
-/// A condition is not a valid boolean expression.
-pub(crate) fn judge(candidate: &Candidate, options: &PromoteOptions) -> Result<Judgement, Error> {
+/// A condition is not a valid boolean expression, or the control plane is unreachable.
+pub(crate) async fn judge(
+    candidate: &Candidate,
+    control: &mut Control,
+    options: &PromoteOptions,
+) -> Result<Judgement, Error> {
     let mut all = Judgement::default();
     for diff in &candidate.compared {
         let one = options.judge(diff)?;
@@ -113,6 +119,7 @@ pub(crate) fn judge(candidate: &Candidate, options: &PromoteOptions) -> Result<J
         ));
     }
     all.accept(&options.accept);
+    all.findings.extend(candidate.check_joins(control, &options.accept).await?.findings);
     Ok(all)
 }
 

@@ -143,6 +143,21 @@ impl Candidate {
             admitted
                 .map_err(|it| PromoteError { error: it.error.at(format!("cannot promote {}", self.name())), ..it })?
         };
+        // Joins may have begun to wait during a canary. A hotfix or an override is not stopped by them.
+        let is_exception = options.hotfix.is_some()
+            || options.overrides.is_some()
+            || (self.phase == AppPhase::Canary && self.last_verdict.outcome() == VerdictOutcome::Overridden);
+        if !options.is_trial() && (is_exception || self.phase == AppPhase::Canary) {
+            let joins = self.check_joins(control, &options.accept).await?;
+            match joins.decision() {
+                Decision::Pass => {}
+                _ if is_exception => progress(Progress::Warning(joins.to_string())),
+                _ => {
+                    let message = format!("cannot promote {}: {joins}", self.name());
+                    return Err(PromoteError::new(message, Obstacle::Findings(joins)));
+                }
+            }
+        }
         // A hotfix ends no refusal, so its override is a verdict of its own.
         if options.hotfix.is_some()
             && !options.dry_run
@@ -219,7 +234,7 @@ impl Candidate {
         options: &PromoteOptions,
         progress: ProgressFn<'_>,
     ) -> Result<Judgement, Error> {
-        let judgement = gate::judge(self, options)?;
+        let judgement = gate::judge(self, control, options).await?;
         let is_stored = match judgement.decision() {
             Decision::Fail => true,
             Decision::Pass => self.phase == AppPhase::Canary,

@@ -3852,6 +3852,15 @@ pub struct AppStatus {
     pub unserved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "5")]
     pub verdicts: ::prost::alloc::vec::Vec<VersionVerdict>,
+    #[prost(message, repeated, tag = "6")]
+    pub awaiting_answers: ::prost::alloc::vec::Vec<AwaitingAnswers>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitingAnswers {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub count: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppVersionStatus {
@@ -11268,4 +11277,6 @@ pub struct AppObservation {
     pub has_open_jobs: bool,
     #[prost(bool, optional, tag = "7")]
     pub gets_live_jobs: ::core::option::Option<bool>,
+    #[prost(uint64, tag = "8")]
+    pub awaiting_answers: u64,
 }

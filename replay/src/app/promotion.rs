@@ -7,10 +7,11 @@ use arqon_proto::wire::{self, AppChange, AppPhase, AppStatus, ChangeAppRequest};
 use arqon_sdk::Client;
 use serde_json::{Value, json};
 
-use super::status::{document, is_live_on, record, record_of, summary, version_in};
+use super::status::{describe, document, is_live_on, record, record_of, summary, version_in};
 use crate::candidate::Candidate;
+use crate::gate::{Mismatch, task_of};
 use crate::promote::Admission;
-use crate::{Judgement, PromoteError, PromoteOptions, evidence_warnings, gate};
+use crate::{Judgement, PromoteError, PromoteOptions, evidence_warnings, gate, list_operators};
 
 /// The outcome of a command that changes an app.
 #[derive(Clone, Debug)]
@@ -91,7 +92,8 @@ pub async fn preview(
     options: &PromoteOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Judgement, Error> {
-    gate::judge(&with_newest_replays(client, control, app, version, options, progress).await?, options)
+    let candidate = with_newest_replays(client, control, app, version, options, progress).await?;
+    gate::judge(&candidate, control, options).await
 }
 
 async fn with_newest_replays(
@@ -202,7 +204,7 @@ pub async fn undo(control: &mut Control, app: &str, version: Option<&str>) -> Re
         let further = further.unwrap_or_default();
         return Err(Error::failed(format!("{app}@{newest} is already undone, and nothing changed{further}")));
     }
-    Ok(Change::new(response, |status, version| match version_in(status, AppPhase::Live) {
+    let mut change = Change::new(response, |status, version| match version_in(status, AppPhase::Live) {
         _ if status.verdict(version).is_some() && !record_of(status, version).is_some_and(|it| it.rolled_back) => {
             format!("{app}@{version} was not live, and is now refused; a running release will not make it live")
         }
@@ -211,7 +213,23 @@ pub async fn undo(control: &mut Control, app: &str, version: Option<&str>) -> Re
             "{app}@{version} is undone; no version of {app} is live, so its jobs wait for another release, or for \
              workers without an app"
         ),
-    }))
+    });
+    change.message += &joins_at_risk(control, &change).await.unwrap_or_default();
+    Ok(change)
+}
+
+/// The waiting joins of an undone version that the live one may be unable to run. They must not hold up an undo.
+async fn joins_at_risk(control: &mut Control, Change { status, version, .. }: &Change) -> Option<String> {
+    let undone = record_of(status, version).filter(|it| it.rolled_back)?;
+    let live = &version_in(status, AppPhase::Live)?.version;
+    let mut awaiting = describe(control, &status.name, true, &|_| {}).await.ok()?.awaiting_answers;
+    awaiting.retain(|joins| undone.queue(&joins.topic).is_some());
+    let operators = list_operators(control).await.unwrap_or_default();
+    let risks = awaiting.iter().filter_map(|joins| {
+        let mismatch = Mismatch::of(status, &operators, &joins.topic, version, live)?;
+        Some(format!("; {}: {}", task_of(&joins.topic), mismatch.text(joins, live)))
+    });
+    Some(risks.collect())
 }
 
 /// Deletes the app's releases, so that all its versions take live jobs, except workers that ask only for replays.

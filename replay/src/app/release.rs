@@ -18,10 +18,12 @@ use tokio::time::{Instant, sleep};
 pub use self::stop::Stop;
 use super::Change;
 use super::replays::delete_superseded;
-use super::status::{describe, has_workers, record, record_of, require_known, served_queues, version_in};
+use super::status::{
+    awaiting_text, describe, has_workers, record, record_of, require_known, served_queues, version_in,
+};
 use crate::candidate::Candidate;
 use crate::pipeline::{Queue, StepOptions};
-use crate::{CanaryOptions, Diff, Judgement, PromoteOptions, Replay, safety};
+use crate::{CanaryOptions, Diff, Judgement, PromoteOptions, Replay, gate, safety};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a release says what it waits for.
@@ -217,7 +219,8 @@ impl<'a> Release<'a> {
                 lines.extend(plan.lines().into_iter().map(|line| format!("  {line}")));
             }
             if lines.is_empty() {
-                self.judgement = Some(crate::gate::judge(&self.candidate, &self.settings.promotion)?);
+                let mut control = self.connect.control().await?;
+                self.judgement = Some(gate::judge(&self.candidate, &mut control, &self.settings.promotion).await?);
             }
         }
         self.require_pass()?;
@@ -304,11 +307,20 @@ impl<'a> Release<'a> {
                 let mut control = self.connect.control().await?;
                 let status = describe(&mut control, &self.candidate.app.name, true, self.progress).await?;
                 if !status.versions.iter().any(is_busy) || Instant::now() >= deadline {
-                    return Ok(status);
+                    return Ok::<_, Error>(status);
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
-        waiting_for("the old version to finish its pipelines", self.progress, drained).await
+        let status = waiting_for("the old version to finish its pipelines", self.progress, drained).await?;
+        if let Some(text) = awaiting_text(&status) {
+            (self.progress)(Progress::Notice(text));
+        }
+        // A draining version may have asked further questions.
+        let joins = self.candidate.judge_joins(&status.awaiting_answers, &self.settings.promotion.accept);
+        if joins.decision() != Decision::Pass {
+            (self.progress)(Progress::Warning(joins.to_string()));
+        }
+        Ok(status)
     }
 }

@@ -6,6 +6,7 @@ use arqon_admin::{Control, Error, Progress, ProgressFn, STALE_WARNING, counted, 
 use arqon_proto::wire::{self, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus, VersionVerdict};
 use serde_json::{Value, json};
 
+use crate::gate::task_of;
 use crate::{canary_document, verdict};
 
 /// The apps on whose queues the token has a permission. `with_jobs` asks the partition leaders for job counts.
@@ -106,6 +107,17 @@ fn open_jobs(queue: &AppQueueStatus) -> Option<u64> {
     Some(queue.pinned_jobs?.max(queue.running_jobs?))
 }
 
+/// How many pipelines wait for an answer, and whether the live version has their next task. `None` if none is known to.
+pub(super) fn awaiting_text(app: &AppStatus) -> Option<String> {
+    let live = version_in(app, AppPhase::Live)?;
+    let known = || app.awaiting_answers.iter().filter_map(|joins| Some((joins.topic.as_str(), joins.count?)));
+    let count = known().map(|(_, count)| count).reduce(|sum, count| sum + count)?;
+    let lacking = Vec::from_iter(known().map(|(topic, _)| topic).filter(|it| live.queue(it).is_none()).map(task_of));
+    let lacking = if lacking.is_empty() { String::new() } else { format!(", which lacks {}", lacking.join(", ")) };
+    let verb = if count == 1 { "waits" } else { "wait" };
+    Some(format!("{} {verb} for an answer, and will continue on the live version{lacking}", counted(count, "pipeline")))
+}
+
 /// A sentence about a version: which jobs it gets, and when its workers can stop.
 pub fn summary(app: &AppStatus, version: &AppVersionStatus) -> String {
     let record = record(version);
@@ -119,7 +131,9 @@ pub fn summary(app: &AppStatus, version: &AppVersionStatus) -> String {
             format!("{name} is refused, and cannot be promoted")
         }
         AppPhase::NotPromoted => format!("{name} is not promoted; release it with `arqon app release {name}`"),
-        AppPhase::Live => format!("{name} is live"),
+        AppPhase::Live => {
+            format!("{name} is live{}", awaiting_text(app).map(|it| format!("; {it}")).unwrap_or_default())
+        }
         AppPhase::Canary => {
             let share = app.canaries.iter().find(|it| it.is_running()).map_or(0, |it| it.share);
             format!("{name} is a canary, and gets {}% of the new pipelines", f64::from(share) / 1e4)
@@ -153,6 +167,7 @@ pub fn document(app: &AppStatus) -> Value {
         "live": version_in(app, AppPhase::Live).map(|it| &it.version),
         "canary": version_in(app, AppPhase::Canary).map(|it| &it.version),
         "unserved": app.unserved,
+        "awaiting_answers": Value::from_iter(app.awaiting_answers.iter().map(|it| (it.topic.clone(), it.count))),
         "versions": app.versions.iter().map(|version| version_document(app, version)).collect::<Vec<_>>(),
         "verdicts": app.verdicts.iter().map(verdict::document).collect::<Vec<_>>(),
         "canaries": app.canaries.iter().map(canary_document).collect::<Vec<_>>(),

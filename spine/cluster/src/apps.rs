@@ -11,5 +11,5 @@ mod jobs;
 mod workers;
 
 pub use drains::DrainMonitor;
-pub use jobs::observe_jobs;
+pub use jobs::{count_awaiting_answers, observe_jobs};
 pub use workers::AppWorkers;

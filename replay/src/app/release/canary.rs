@@ -44,12 +44,12 @@ impl Release<'_> {
     /// A stop without a next step says why the canary cannot be completed yet.
     async fn try_to_complete(&self) -> Result<Change, Stop> {
         let Candidate { client, app, version, phase, .. } = &self.candidate;
-        let PromoteOptions { canary, remove, drain, overrides, .. } = self.settings.promotion.clone();
+        let PromoteOptions { canary, remove, drain, overrides, accept, .. } = self.settings.promotion.clone();
         let min_jobs = canary.and_then(|canary| canary.min_jobs);
         let canary = Some(CanaryOptions { share: 1.0, min_jobs, ..CanaryOptions::default() });
         // A canary that this run has started has its verdict.
         let overrides = overrides.filter(|_| *phase == AppPhase::Canary);
-        let options = PromoteOptions { canary, remove, drain, overrides, ..PromoteOptions::default() };
+        let options = PromoteOptions { canary, remove, drain, overrides, accept, ..PromoteOptions::default() };
         let mut control = self.connect.control().await?;
         let trial = PromoteOptions { dry_run: true, ..options.clone() };
         let tried = promote(client, &mut control, &app.name, version, trial, &|_| {}).await;

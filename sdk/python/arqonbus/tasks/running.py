@@ -37,6 +37,8 @@ TASK_COUNT_MAX = 200
 """Of a named app: the `APP_QUEUE_COUNT_MAX` of the bus."""
 STEPS_SIZE_MAX = 6 << 10
 """The bytes that the declarations of steps may add to one registration."""
+PARAMETER_COUNT_MAX = 64
+"""A task with more registers no digests of them, so a release treats its parameters as unknown."""
 
 
 def prepare(
@@ -101,6 +103,8 @@ def _queue(
         if not app.name:
             admit_unnamed(app.bus, queue)
             apply(app.bus, task.name, queue.name, task._options, origin)
+    if app.name and len(digests := task._signature.parameter_digests()) <= PARAMETER_COUNT_MAX:
+        declared.add("parameters:" + ",".join(digests))
     default_count = 1 if "batch_size" in options else COROUTINE_COUNT if handler.is_async else thread_count
     fields = _fields(task, task._options.get("parallelism", default_count), sorted(declared))
     schemas = schemas_of(options)

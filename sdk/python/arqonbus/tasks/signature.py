@@ -19,6 +19,7 @@ from collections.abc import (
 from contextlib import suppress
 from datetime import date
 from functools import partial
+from hashlib import sha256
 from inspect import Parameter
 from typing import Any, NoReturn, Union, cast, get_args, get_type_hints
 
@@ -271,6 +272,16 @@ class Signature:
             schema["properties"].setdefault("job_id", {})
         return schema
 
+    def parameter_digests(self) -> list[str]:
+        """Of each parameter's name and type, with `!` after a required one. A release compares them between versions."""
+        kinds = self._kinds | ({"**": self._others_kind} if self._keywords else {})
+        digests = []
+        for index, (name, kind) in enumerate(kinds.items()):
+            # Only the first position matters, because that parameter gets the results of a join.
+            text = SORTED_JSON.encode([name, index == 0, _shape(kind)])
+            digests.append(sha256(text.encode()).hexdigest()[:8] + "!" * (name in self._required))
+        return digests
+
     def columns(self, batch: Sequence[Arguments]) -> Arguments:
         """The arguments of a batched function. A default is written for a batch of one, such as `(2,)`."""
         defaults = {name: it.default for name, it in self._parameters.items()}
@@ -331,6 +342,19 @@ def is_generator(function: Callable[..., Any]) -> bool:
         return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
 
     return is_one(inspect.unwrap(function, stop=is_one))
+
+
+def _shape(kind: Any) -> Any:
+    """The schema of a type without its documentation, or else its name."""
+    from ..values.json_schema import json_schema
+
+    def undocumented(part: dict[str, Any]) -> dict[str, Any]:
+        return {key: it for key, it in part.items() if key not in ("title", "description") or not isinstance(it, str)}
+
+    try:
+        return json.loads(json.dumps(json_schema(kind)), object_hook=undocumented)
+    except Exception:  # noqa: BLE001 - a type that has no schema must not stop its worker
+        return repr(kind)
 
 
 def _encode_value(value: Any, reader: Reader, root: str) -> packing.Content:

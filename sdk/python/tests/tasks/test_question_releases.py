@@ -50,9 +50,9 @@ def desk(local_bus, tmp_path):
         yield Deployment(local_bus, f"refunds{next(_numbers)}", tmp_path, stack)
 
 
-def go_live(desk, answered_count, open_count):
+def go_live(desk, answered_count, open_count, tasks=refunds):
     """Returns version 1, and the pipelines that wait for an answer."""
-    app = desk.start("1", refunds(desk.name))
+    app = desk.start("1", tasks(desk.name))
     assert desk.release("1")[0] == 0
     jobs = [app.review.submit(amount) for amount in range(answered_count + open_count)]
     wait_until(lambda: len(app.approve.pending()) == len(jobs))
@@ -114,6 +114,116 @@ def test_a_release_that_asks_something_else_is_refused(desk, change, expected):
     code, document = desk.release("2")
     assert (code, findings(desk, document)) == (3, expected)
     assert old.approve.pending() == new.approve.pending() == []
+
+
+def pay(answers: list[bool], amount: int) -> bool:
+    return answers[0]
+
+
+def pay_with_required(answers: list[bool], amount: int, currency: str) -> bool:
+    return answers[0]
+
+
+def pay_with_optional(answers: list[bool], amount: int, currency: str = "EUR") -> bool:
+    return answers[0]
+
+
+def pay_with_other_type(answers: list[bool], amount: str) -> bool:
+    return answers[0]
+
+
+def payments(name, function=pay, task="pay", arguments=lambda amount: [amount]):
+    def define(app):
+        @app.question(name=f"{name}-approve")
+        def approve(amount: int) -> bool: ...
+
+        follow_up = app.task(name=f"{name}-{task}", replay_safe=True)(function)
+
+        @app.task(name=f"{name}-review", replay_safe=True)
+        def review(amount: int) -> Call[bool]:
+            return follow_up.join([approve.call(amount)], *arguments(amount))
+
+        app.approve, app.review = approve, review
+
+    return define
+
+
+def app_status(desk):
+    return json.loads(desk.arqon("app", "status", desk.name, "--json")[1])
+
+
+def wait_for_joins(desk, count):
+    wait_until(lambda: app_status(desk)["awaiting_answers"] == {f"{desk.name}-pay.jobs": count})
+
+
+def go_live_with_joins(desk, open_count):
+    started = go_live(desk, 4, open_count, payments)
+    if open_count:
+        wait_for_joins(desk, open_count)
+    return started
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ({"function": pay_with_required, "arguments": lambda amount: [amount, "EUR"]}, "has other parameters"),
+        ({"function": pay_with_other_type, "arguments": lambda amount: [str(amount)]}, "has other parameters"),
+        ({"task": "send"}, "version 2 lacks this task"),
+    ],
+)
+def test_a_release_that_may_break_waiting_joins_needs_their_finding_accepted(desk, change, problem):
+    go_live_with_joins(desk, 2)
+    desk.start("2", payments(desk.name, **change))
+    name, flags = f"{desk.name}-pay:waiting-joins", [f"--remove={desk.name}-pay.jobs"] * ("task" in change)
+    flags += [f"--accept={it['name']}" for it in desk.release("2", *flags)[1]["findings"] if it["name"] != name]
+    code, document = desk.release("2", *flags)
+    assert (code, findings(desk, document)) == (1, ["pay:waiting-joins"]), document
+    assert "2 pipelines" in document["reason"]
+    assert problem in document["reason"]
+    code, _, errors = desk.arqon("app", "promote", f"{desk.name}@2", *flags)
+    assert (code, problem in errors) == (1, True), errors
+    assert desk.release("2", *flags, f"--accept={name}")[0] == 0
+    code, output, _ = desk.arqon("app", "undo", f"{desk.name}@2")
+    assert (code, "other parameters in version 1" in output) == (0, "function" in change), output
+
+
+def test_waiting_joins_continue_on_versions_that_add_an_optional_parameter(desk):
+    old, [waiting] = go_live_with_joins(desk, 1)
+    desk.start("2", payments(desk.name, pay_with_optional))
+    code, _, errors = desk.arqon("app", "release", f"{desk.name}@2")
+    notice = "1 pipeline waits for an answer, and will continue on the live version"
+    assert (code, notice in errors) == (0, True), errors
+    assert notice in desk.status("2")["summary"]
+    wait_until(lambda: desk.status("1")["reason"] == "all of its pipelines have ended or wait for an answer")
+    old.stop()
+
+    desk.start("3", payments(desk.name, pay_with_required, arguments=lambda amount: [amount, "EUR"]))
+    assert "pay:waiting-joins" in findings(desk, desk.release("3")[1])
+    old.approve.pending()[0].answer(True)
+    assert waiting.result(TIMEOUT) is True
+    assert "pay:waiting-joins" not in findings(desk, desk.release("3")[1])
+
+
+def test_parameters_are_unknown_without_the_live_workers_and_a_hotfix_only_warns(desk):
+    old, _ = go_live_with_joins(desk, 1)
+    old.stop()
+    wait_until(lambda: not any(queue["workers"] for queue in desk.status("1")["queues"]))
+    desk.start("2", payments(desk.name))
+    assert "pay:waiting-joins" in findings(desk, desk.release("2")[1])
+    code, _, errors = desk.arqon("app", "release", f"{desk.name}@2", "--hotfix=outage", "--wait=0s")
+    assert (code, "it is unknown whether its parameters" in errors) == (0, True), errors
+
+
+def test_a_join_that_begins_to_wait_during_a_canary_stops_its_completion(desk):
+    app, _ = go_live_with_joins(desk, 0)
+    desk.start("2", payments(desk.name, pay_with_required, arguments=lambda amount: [amount, "EUR"]))
+    desk.write_file('[canary]\nshare = "1%"\ntimeout = "1ms"')
+    desk.release("2", *(f"--accept={it['name']}" for it in desk.release("2")[1]["findings"]))
+    assert desk.status("2")["phase"] == "canary"
+    app.review.submit(1)
+    wait_for_joins(desk, 1)
+    code, _, errors = desk.arqon("app", "promote", f"{desk.name}@2", "--canary=100%")
+    assert (code, "has other parameters" in errors) == (1, True), errors
 
 
 def test_a_release_is_not_evaluated_by_pipelines_that_all_wait_for_an_answer(desk):

@@ -1,15 +1,15 @@
 //! Reports the versions of apps, with their workers and remaining jobs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{
     Need, Session,
-    wire::{self, App, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus, Promotion},
+    wire::{self, App, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus, AwaitingAnswers, Promotion},
 };
-use arqon_spine_cluster::apps::{AppWorkers, observe_jobs};
+use arqon_spine_cluster::apps::{AppWorkers, count_awaiting_answers, observe_jobs};
 use arqon_spine_core::error::Error;
 use arqon_spine_metadata::MetadataState;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use crate::{Listing, authorize, listing::has_current_metadata, operators::OperatorApi};
 
@@ -41,6 +41,7 @@ pub(super) fn describe(state: &MetadataState, app: &App, workers: &AppWorkers) -
         canaries: state.canaries_of_app(app).cloned().collect(),
         unserved: unserved(app, workers, topics),
         verdicts: state.verdicts_of(&app.tenant).iter().filter(|it| it.app == app.name).cloned().collect(),
+        awaiting_answers: Vec::new(),
     }
 }
 
@@ -92,6 +93,7 @@ impl OperatorApi {
             by_app.entry(verdict.app.clone()).or_default();
         }
         by_app.retain(|name, _| request.app.is_empty() || *name == request.app);
+        let has_questions = published.state.topics_of(&session.tenant).any(|topic| topic.config.has_questions());
         let mut calls = Vec::new();
         for (name, workers) in by_app {
             let app = published.state.app_or_empty(&session.tenant, &name);
@@ -100,14 +102,28 @@ impl OperatorApi {
             if status.versions.is_empty() && status.verdicts.is_empty() {
                 continue;
             }
+            let records =
+                status.versions.iter().filter(|_| request.with_jobs && has_questions).flat_map(|it| &it.record);
+            let queues = records.flat_map(|record| &record.queues);
+            let queues = queues.filter(|queue| published.state.topic(&session.tenant, &queue.topic).is_some());
+            let queues = BTreeMap::from_iter(queues.map(|queue| (queue.topic.clone(), queue.clone())));
             calls.push(async move {
-                if with_jobs {
-                    self.add_jobs(&app, &workers, &mut status).await;
-                }
+                let counts = Vec::from_iter(queues.values().map(|queue| self.awaiting_answers(&app.tenant, queue)));
+                let jobs = async {
+                    if with_jobs {
+                        self.add_jobs(&app, &workers, &mut status).await;
+                    }
+                };
+                let (counts, ()) = join(join_all(counts), jobs).await;
+                status.awaiting_answers = counts.into_iter().filter(|it| it.count != Some(0)).collect();
                 status
             });
         }
         Ok(Listing { response: wire::ListAppsResponse { apps: join_all(calls).await }, is_current })
+    }
+
+    async fn awaiting_answers(&self, tenant: &str, queue: &Promotion) -> AwaitingAnswers {
+        AwaitingAnswers { topic: queue.topic.clone(), count: count_awaiting_answers(&self.router, tenant, queue).await }
     }
 
     async fn add_jobs(&self, app: &App, workers: &AppWorkers, status: &mut AppStatus) {

@@ -103,7 +103,9 @@ impl DrainMonitor {
         }
         let queues = observe_jobs(&self.router, &app.tenant, version).await;
         if drain.is_finished(&queues) {
-            return Some("all of its pipelines have ended".to_owned());
+            let is_waiting = queues.iter().flatten().any(|jobs| jobs.awaiting_answers > 0);
+            let others = if is_waiting { " or wait for an answer" } else { "" };
+            return Some(format!("all of its pipelines have ended{others}"));
         }
         let workers = AppWorkers::of(&self.operators, &app.tenant, &app.name);
         // While the live version is absent too, as after an outage, the clock stands still.

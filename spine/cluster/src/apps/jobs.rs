@@ -15,6 +15,7 @@ const OBSERVE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct QueueJobs {
     pub pinned_count: u64,
     pub running_count: u64,
+    pub awaiting_answers: u64,
     /// By partition.
     pub pinned_ends: Vec<u64>,
     pub has_open_jobs: bool,
@@ -27,7 +28,12 @@ pub async fn observe_jobs(router: &Router, tenant: &str, version: &AppVersion) -
     join_all(calls).await
 }
 
-async fn observe_queue(router: &Router, tenant: &str, version: &AppVersion, queue: &Promotion) -> Option<QueueJobs> {
+/// The joins of any version that wait for a question on `queue`. `None` if a leader does not respond.
+pub async fn count_awaiting_answers(router: &Router, tenant: &str, queue: &Promotion) -> Option<u64> {
+    Some(observe_partitions(router, tenant, queue).await?.iter().map(|seen| seen.awaiting_answers).sum())
+}
+
+async fn observe_partitions(router: &Router, tenant: &str, queue: &Promotion) -> Option<Vec<AppObservation>> {
     let topic = router.current_topic(tenant, &queue.topic).ok()?;
     let mut calls = Vec::new();
     for placement in &topic.partitions {
@@ -36,14 +42,18 @@ async fn observe_queue(router: &Router, tenant: &str, version: &AppVersion, queu
             async move { timeout(OBSERVE_TIMEOUT, router.call_at_leader::<ObserveApp>(placement, &request)).await },
         );
     }
+    join_all(calls).await.into_iter().map(|response| response.ok()?.ok()).collect()
+}
+
+async fn observe_queue(router: &Router, tenant: &str, version: &AppVersion, queue: &Promotion) -> Option<QueueJobs> {
     let mut jobs = QueueJobs::default();
-    for response in join_all(calls).await {
-        let seen: AppObservation = response.ok()?.ok()?;
+    for seen in observe_partitions(router, tenant, queue).await? {
         if seen.phase != version.phase || seen.since_ms != version.since_ms {
             return None;
         }
         jobs.pinned_count += seen.pinned_jobs;
         jobs.running_count += seen.running_jobs;
+        jobs.awaiting_answers += seen.awaiting_answers;
         jobs.pinned_ends.push(seen.pinned_end);
         jobs.has_open_jobs |= seen.has_open_jobs;
         jobs.gets_live_jobs = jobs.gets_live_jobs.max(seen.gets_live_jobs);

@@ -39,6 +39,7 @@ impl QueueLeader<'_> {
             running_jobs,
             has_open_jobs: state.jobs().scheduled_count() > 0 || queue.groups.iter().any(has_open_jobs),
             gets_live_jobs: if running_jobs > 0 { Some(true) } else { self.granter.admits(&operator) },
+            awaiting_answers: awaiting_answers.intersection_len(state.jobs().joins()),
         }
     }
 
