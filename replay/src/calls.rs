@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::contents::load;
-use crate::pipeline::{application_headers, json_text};
+use crate::pipeline::{application_headers, json_text, referenced_digest};
 
 /// The names of the options in reports and rules.
 const OPTION_HEADERS: [(&str, &str); 8] = [
@@ -278,7 +278,7 @@ impl MadeCalls {
                 Some(_) => None,
                 None => Box::pin(arguments_of(client, &event, call.members)).await?,
             };
-            let stored = || event.payload_reference().and_then(|name| name.rsplit(':').next()).map(str::to_owned);
+            let stored = || referenced_digest(&event).filter(|_| arguments.is_none()).map(str::to_owned);
             let payload = arguments.as_ref().map_or(&event.payload, |arguments| &arguments.payload);
             made.push(Call {
                 target: crate::task_of(&event.topic).to_owned(),

@@ -7,13 +7,15 @@ use arqon_sdk::{Client, Error, Event};
 
 use super::results::{payload_of, with_artifact_names};
 
-/// Converts a result for comparison. `None` if its large payload or an artifact is deleted or damaged.
+/// Converts a result for comparison. `None` if its large payload or an artifact is deleted or damaged, or
+/// its JSON exceeds the limit of a large payload.
 pub(super) async fn load(client: &Client, event: &Event) -> Result<Option<Outcome>, Error> {
     if event.payload_reference().is_none() && event.artifacts().is_empty() {
         return Ok(Some(outcome_of(event)));
     }
     match Box::pin(download(client, event)).await {
         Err(error) if matches!(error.code(), Some(ErrorCode::TargetNotFound | ErrorCode::Damaged)) => Ok(None),
+        Err(Error::Invalid { .. }) => Ok(None),
         loaded => loaded.map(Some),
     }
 }

@@ -49,7 +49,8 @@ impl<'a> Inputs<'a> {
         Ok(())
     }
 
-    /// The job, unless retention has removed it. A large payload stays a reference only if it has been removed.
+    /// The job, unless retention has removed it. A large payload stays a reference if it has been removed, or its
+    /// JSON exceeds the limit.
     pub(super) async fn load(&mut self, job: Job) -> Result<Option<Input>, Error> {
         let input = match self.trials {
             Some(trials) => Some(trials.input(job)?),
@@ -59,6 +60,7 @@ impl<'a> Inputs<'a> {
         if input.event.payload_reference().is_some() {
             match self.client.resolve_payload(input.event.clone()).await {
                 Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => {}
+                Err(arqon_sdk::Error::Invalid { .. }) => {}
                 resolved => input.event = resolved?,
             }
         }

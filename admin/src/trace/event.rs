@@ -113,7 +113,7 @@ pub struct Event {
     pub time_ms: u64,
     pub schema: String,
     pub key: String,
-    /// The payload size, in bytes. `None` for a large payload whose artifact was not read.
+    /// The stored size of the payload, in bytes. `None` for a large payload whose artifact was not read.
     pub size: Option<u64>,
     pub cause: Option<wire::Cause>,
     pub parent: Option<Parent>,

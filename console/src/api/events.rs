@@ -2,16 +2,20 @@
 
 use std::time::{Duration, SystemTime};
 
-use arqon_admin::parse_time;
 use arqon_admin::trace::{EventPosition, Tree};
+use arqon_admin::{is_packed, parse_time, payload_within};
 use arqon_proto::limits::HEADER_VALUE_SIZE_MAX;
 use arqon_proto::{JOB_ID_HEADER, JOB_OPTIONS, JobOption, quantity::parse_span, wire};
-use arqon_sdk::{Artifact, ArtifactReader, Consumer, ConsumerOptions, Event, From, NewEvent, Receipt};
+use arqon_sdk::{
+    Artifact, ArtifactReader, Consumer, ConsumerOptions, Event, From, LARGE_PAYLOAD_SIZE_MAX, NewEvent, Receipt,
+};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
+use bytes::Bytes;
 use futures_util::stream;
 use serde_json::{Value, json};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Reply;
 use super::documents::{self, int64};
@@ -23,6 +27,22 @@ const LINEAGE_LIMIT_DEFAULT: u64 = 200;
 const LINEAGE_LIMIT_MAX: u64 = 2_000;
 /// A larger payload is not put into a JSON document.
 const INLINE_SIZE_MAX: u64 = 8 << 20;
+/// A packed payload has at most this many times the size of its JSON: eight bytes for `0,`.
+const PACKED_RATIO_MAX: u64 = 4;
+
+/// One for each packed payload that is being downloaded, because its JSON is in memory.
+static DOWNLOAD_PERMITS: Semaphore = Semaphore::const_new(2);
+
+struct Unpacked {
+    json: Bytes,
+    _permit: Option<SemaphorePermit<'static>>,
+}
+
+impl AsRef<[u8]> for Unpacked {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
+    }
+}
 
 /// Reads a partition from `offset` to its current end, without loading large payloads.
 pub(super) async fn consumer(
@@ -58,12 +78,13 @@ pub(super) async fn load_payload(call: &Call, event: &mut Event) {
     let Some(name) = event.payload_reference() else { return };
     let load = async {
         let size = call.client().artifact_reader(&name.parse().map_err(arqon_sdk::Error::from)?).await?.size();
-        if size > INLINE_SIZE_MAX {
+        let may_fit = size <= INLINE_SIZE_MAX
+            || (size <= PACKED_RATIO_MAX * INLINE_SIZE_MAX && is_packed(call.client(), event).await?);
+        let payload = if may_fit { payload_within(call.client(), event, INLINE_SIZE_MAX).await? } else { None };
+        payload.ok_or_else(|| {
             let path = format!("topics/{}/events/{}/{}/payload", event.topic, event.partition, event.offset);
-            let problem = format!("it has {size} bytes, the limit is {INLINE_SIZE_MAX}; download it from {path}");
-            return Err(Error::with_code("FAILED", problem));
-        }
-        Ok(call.client().resolve_payload(event.clone()).await?.payload)
+            Error::with_code("FAILED", format!("it has more than {INLINE_SIZE_MAX} bytes; download it from {path}"))
+        })
     };
     event.payload = call.warnings.ok("the large payload", load.await).unwrap_or_default();
 }
@@ -183,11 +204,23 @@ fn download(name: &str, size: u64, body: Body) -> Reply {
 
 pub(super) async fn payload(call: Call) -> Result<Reply, Error> {
     let event = named(&call).await?;
-    if let Some(name) = event.payload_reference() {
-        return stream_artifact(&call, name).await;
-    }
+    let payload = match event.payload_reference() {
+        Some(_) if is_packed(call.client(), &event).await? => unpack(&call, &event).await?,
+        Some(name) => return stream_artifact(&call, name).await,
+        None => event.payload,
+    };
     let name = format!("{}-{}-{}", event.topic, event.partition, event.offset);
-    Ok(download(&name, event.payload.len() as u64, event.payload.into()))
+    Ok(download(&name, payload.len() as u64, payload.into()))
+}
+
+/// The JSON of a packed payload. It holds a permit until it is dropped.
+async fn unpack(call: &Call, event: &Event) -> Result<Bytes, Error> {
+    let permit = DOWNLOAD_PERMITS.acquire().await.ok();
+    let json = payload_within(call.client(), event, LARGE_PAYLOAD_SIZE_MAX).await?.ok_or_else(|| {
+        let problem = format!("the payload has more than {LARGE_PAYLOAD_SIZE_MAX} bytes as JSON; read it with Python");
+        Error::with_code("FAILED", problem)
+    })?;
+    Ok(Bytes::from_owner(Unpacked { json, _permit: permit }))
 }
 
 pub(super) async fn artifact(call: Call) -> Result<Reply, Error> {

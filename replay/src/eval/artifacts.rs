@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use arqon_admin::{Error, file_failed};
 use arqon_proto::ArtifactName;
 use arqon_proto::wire::ErrorCode;
-use arqon_sdk::{Client, Event};
+use arqon_sdk::{Client, Event, Packed};
 use ring::digest::{Context, SHA256};
 
 use crate::pipeline::Case;
@@ -80,17 +80,31 @@ impl Artifacts {
         self.directory.join(name.sha256())
     }
 
-    /// Empty if the content is binary.
-    fn text(&self, name: &ArtifactName) -> Result<String, Error> {
-        let path = self.path(name);
-        Ok(String::from_utf8(fs::read(&path).map_err(|error| file_failed(&path, &error))?).unwrap_or_default())
+    /// The text of a large payload, which `unpack` gives for a packed one. Empty if it is binary.
+    fn text(
+        &self,
+        payload: &ArtifactName,
+        unpack: fn(&Packed) -> Result<Vec<u8>, arqon_sdk::Error>,
+    ) -> Result<String, Error> {
+        let path = self.path(payload);
+        let mut content = fs::read(&path).map_err(|error| file_failed(&path, &error))?;
+        if Packed::has_magic(&content) {
+            let text = Packed::decode(content.into()).and_then(|packed| unpack(&packed));
+            content = text.map_err(|error| Error::from(error).at(path.display()))?;
+        }
+        Ok(String::from_utf8(content).unwrap_or_default())
+    }
+
+    /// The names inside a large payload. The parts of a packed one have none.
+    fn names_inside(&self, payload: &ArtifactName) -> Result<Vec<ArtifactName>, Error> {
+        Ok(names_in(&self.text(payload, |packed| Ok(packed.text_with(|_, _| Some(())).unwrap_or_default()))?))
     }
 
     /// The names inside the case's large payloads.
     fn nested_names(&self, case: &Case) -> Result<Vec<ArtifactName>, Error> {
         let mut names = Vec::new();
         for payload in large_payloads_of(case) {
-            names.extend(names_in(&self.text(&payload)?));
+            names.extend(self.names_inside(&payload)?);
         }
         Ok(names)
     }
@@ -196,9 +210,12 @@ impl Uploader {
         if self.names.contains_key(&payload.digest) {
             return Ok(());
         }
-        let text = self.files.text(payload)?;
-        self.upload_files(names_in(&text)).await?;
-        if let Some(text) = renamed(&text, &self.names) {
+        let names = self.files.names_inside(payload)?;
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.upload_files(names).await?;
+        if let Some(text) = renamed(&self.files.text(payload, Packed::json)?, &self.names) {
             let mut writer = self.client.artifact_writer(&self.queue).await?;
             writer.write(text.as_bytes()).await?;
             self.names.insert(payload.digest, writer.finish().await?);

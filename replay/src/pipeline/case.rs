@@ -12,8 +12,10 @@ use arqon_proto::{ARRAY_HEADERS, ArtifactName, CONTENT_HEADER, DTYPE_HEADER};
 use arqon_sdk::{Client, Event};
 use futures_util::stream::BoxStream;
 use prost::Message;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
+
+use super::referenced_digest;
+use crate::calls::sha256;
 
 /// A case with more steps is unjudged.
 pub(super) const STEP_COUNT_MAX: usize = 250_000;
@@ -190,18 +192,17 @@ pub fn is_same(one: &Event, other: &Event) -> bool {
 #[derive(PartialEq, Hash)]
 enum Content<'a> {
     /// Of a large payload, whether or not it is stored yet.
-    Digest(Vec<u8>),
+    Digest(Cow<'a, str>),
     Text(Cow<'a, str>),
     Binary(&'a [u8]),
 }
 
 fn content(event: &Event) -> Content<'_> {
-    if let Some(name) = event.payload_reference() {
-        let parsed = name.parse::<ArtifactName>();
-        return Content::Digest(parsed.map_or_else(|_| name.as_bytes().to_vec(), |name| name.digest.to_vec()));
+    if let Some(digest) = referenced_digest(event) {
+        return Content::Digest(digest.into());
     }
     if event.payload.len() > PAYLOAD_SIZE_MAX {
-        return Content::Digest(digest(&SHA256, &event.payload).as_ref().to_vec());
+        return Content::Digest(sha256(&event.payload).into());
     }
     match str::from_utf8(&event.payload) {
         Ok(text) if !event.headers.contains_key(DTYPE_HEADER) => {
@@ -225,6 +226,7 @@ pub(crate) fn application_headers(event: &Event) -> BTreeMap<&str, &str> {
 #[cfg(test)]
 mod tests {
     use arqon_proto::{ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER};
+    use ring::digest::{SHA256, digest};
 
     use super::*;
 

@@ -9,6 +9,7 @@ use arqon_sdk::{Client, Event};
 
 use super::Plan;
 use super::calls::Claim;
+use super::digests::JSON_DIGEST_HEADER;
 use super::journal::Trials;
 use super::trial::{Final, StepProducer, Trial};
 use crate::StepUses;
@@ -137,12 +138,10 @@ async fn reference_of<'a>(client: &Client, plan: &Plan, trial: &'a Trial) -> Res
 impl Trials {
     pub(crate) fn input(&self, job: Job) -> Result<Input, Error> {
         let trial = self.get(job)?;
-        Ok(Input {
-            expected: trial.expected(),
-            is_imported: trial.old.is_none(),
-            event: trial.input.unwrap_or_default().into(),
-            diverged_at: trial.diverged_at,
-        })
+        let expected = trial.expected();
+        let mut event = Event::from(trial.input.unwrap_or_default());
+        event.headers.remove(JSON_DIGEST_HEADER);
+        Ok(Input { event, expected, is_imported: trial.old.is_none(), diverged_at: trial.diverged_at })
     }
 
     pub(crate) fn new_results(&self, job: Job) -> Result<Vec<Event>, Error> {

@@ -148,7 +148,10 @@ async fn run_case(open: OpenCase<'_>, mut case: Case) -> Result<Trial, Error> {
         Box::pin(case.complete(client)).await?;
         open.charge(case.recorded.size().saturating_sub(size));
     }
-    case.recorded.steps.iter().for_each(|step| open.uses.lock().add_recorded(&step.recording));
+    for step in &mut case.recorded.steps {
+        open.digests.add_to(client, step).await?;
+        open.uses.lock().add_recorded(&step.recording);
+    }
     let mut new = walk(&open, &case.recorded, None).await?;
     let mut trial = Trial::new(plan, &case, &new, None, None);
     let has_new_data = new.unjudged.is_none() && open.uses.lock().has_new_calls();

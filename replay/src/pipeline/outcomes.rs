@@ -9,6 +9,7 @@ use arqon_sdk::{Client, Event};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
+use super::digests::JSON_DIGEST_HEADER;
 use super::trial::{Final, Run, Trial};
 use crate::contents::load;
 use crate::manifest::digest_text;
@@ -23,7 +24,9 @@ fn is_default_schema(schema: &str) -> bool {
 
 impl Final {
     pub(super) fn to_event(&self) -> Event {
-        self.event.clone().unwrap_or_default().into()
+        let mut event = Event::from(self.event.clone().unwrap_or_default());
+        event.headers.remove(JSON_DIGEST_HEADER);
+        event
     }
 
     /// Its schema and dtype, which its JSON form does not show.

@@ -14,6 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit, SetOnce};
 
 use super::budget::{Budget, Purse};
+use super::digests::{JSON_DIGEST_HEADER, JsonDigests};
 use super::feeder::Feeder;
 use super::plan::{Operator, Side};
 use super::{Edges, Plan, Step};
@@ -116,6 +117,7 @@ impl Runner {
             runner: self,
             purse: self.budget.purse(),
             uses: Mutex::default(),
+            digests: JsonDigests::default(),
             size: AtomicUsize::new(0),
             overdraft: OnceCell::new(),
         }
@@ -127,6 +129,7 @@ pub(super) struct OpenCase<'a> {
     pub runner: &'a Runner,
     pub purse: Purse<'a>,
     pub uses: Mutex<StepUses>,
+    pub digests: JsonDigests,
     size: AtomicUsize,
     overdraft: OnceCell<()>,
 }
@@ -180,6 +183,7 @@ impl OpenCase<'_> {
         let _permit = self.permit().await?;
         let mut job = step.input.clone();
         job.headers.remove(STEP_OF_HEADER);
+        job.headers.remove(JSON_DIGEST_HEADER);
         job.headers.remove(REPLAY_MEMBERS_HEADER);
         job.headers.insert(REPLAY_STEP_HEADER.to_owned(), "1".to_owned());
         if let Some(members) = &step.members {

@@ -268,6 +268,7 @@ impl Walk<'_> {
         Box::pin(async move {
             self.check_limits(depth, handover_count).map_err(Stop::Unjudged)?;
             self.add_result(visit).await?;
+            self.case.digests.add_to(&self.case.runner.client, &mut visit.step).await.map_err(Stop::Failed)?;
             let size = visit.step.size();
             self.size.fetch_add(size, Relaxed);
             self.case.charge(size);
