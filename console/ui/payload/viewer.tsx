@@ -101,9 +101,15 @@ function Viewer({ bytes, label, download, numbers }: ViewerProps): JSX.Element {
   );
 }
 
-function Artifact({ name, label, isOpen }: { name: string; label: string; isOpen: boolean }): JSX.Element {
+interface ArtifactProps {
+  name: string;
+  label: string;
+  url: string;
+  isOpen: boolean;
+}
+
+function Artifact({ name, label, url, isOpen }: ArtifactProps): JSX.Element {
   const [isShown, setShown] = useState(isOpen);
-  const url = address("/artifact", { name });
   const load = async (signal: AbortSignal): Promise<{ bytes?: Bytes; length: number; warnings: string[] }> => {
     const response = await request(url, { signal });
     const length = Number(response.headers.get("content-length") ?? Infinity);
@@ -140,6 +146,10 @@ function Artifact({ name, label, isOpen }: { name: string; label: string; isOpen
   );
 }
 
+function payloadAddress(event: Schemas["Event"]): string {
+  return address("/topics/{topic}/events/{partition}/{offset}/payload", parsePosition(event.position));
+}
+
 /** The images and sounds in an event's JSON, and its artifacts. */
 export function Attachments({ event }: { event: Schemas["Event"] }): JSX.Element {
   const attachments = useMemo(() => {
@@ -149,11 +159,14 @@ export function Attachments({ event }: { event: Schemas["Event"] }): JSX.Element
     const label = (name: string): string => (name === event.payload_artifact ? "payload" : "artifact");
     return [...named, ...others.map((name): [string, string] => [label(name), name])];
   }, [event.position]);
+  // The artifact of a packed payload does not hold its JSON.
+  const urlOf = (name: string): string =>
+    name === event.payload_artifact ? payloadAddress(event) : address("/artifact", { name });
   return (
     <>
       {attachments.map(([label, content], index) =>
         typeof content === "string" ? (
-          <Artifact key={content} name={content} label={label} isOpen={index < 2} />
+          <Artifact key={content} name={content} label={label} url={urlOf(content)} isOpen={index < 2} />
         ) : (
           <Media bytes={content} label={label} />
         ),
@@ -164,11 +177,10 @@ export function Attachments({ event }: { event: Schemas["Event"] }): JSX.Element
 
 export function Payload({ event }: { event: Schemas["Event"] }): JSX.Element {
   const [bytes, numbers] = useMemo(() => [payloadOf(event), arrayLines(event)] as const, [event.position]);
-  const download = address("/topics/{topic}/events/{partition}/{offset}/payload", parsePosition(event.position));
   return (
     <div class="stack" key={event.position}>
       {bytes.length > 0 ? (
-        <Viewer bytes={bytes} label="payload" download={download} numbers={numbers} />
+        <Viewer bytes={bytes} label="payload" download={payloadAddress(event)} numbers={numbers} />
       ) : (
         event.artifacts.length === 0 && (
           <p class="muted">
