@@ -528,23 +528,23 @@ impl TopicApi {
             let Some(topic) = published.state.topic(tenant, name) else { return };
             let dead = format!("{name}.dead");
             let topics = [name, &topic.config.results_topic, &dead].map(|name| published.state.topic(tenant, name));
-            let partitions = topics.into_iter().flatten().flat_map(|topic| &topic.partitions);
-            let reports = self.reports.collect().await;
+            let partitions = Vec::from_iter(topics.into_iter().flatten().flat_map(|topic| &topic.partitions));
+            let reports = self.reports.collect_led(partitions.iter().map(|at| at.group).collect()).await;
             // A local replica must know its leader too, because this node describes the topic.
             let knows_leader = |at: &wire::PartitionPlacement| {
                 !at.replicas.iter().any(|replica| replica.node == self.router.node.0)
                     || self.router.leader(at).is_some()
             };
-            let led_groups: HashSet<u64> = reports.iter().flat_map(|(_, report)| report.led.iter().copied()).collect();
+            let led_groups: HashSet<u64> = reports.iter().flat_map(|report| report.led.iter().copied()).collect();
             let led = |at: &wire::PartitionPlacement| {
                 (led_groups.contains(&at.group) && knows_leader(at)) || self.router.halted.is_stopped(at)
             };
-            let is_known = reports.iter().all(|(_, report)| report.next_group >= published.state.next_group());
+            let is_known = reports.iter().all(|report| report.next_group >= published.state.next_group());
             let ready = is_known && partitions.into_iter().all(led);
             if ready {
                 return;
             }
-            // Back off: each poll queries every node about every partition.
+            // Back off: each poll queries every node.
             sleep(delay).await;
             delay = (delay * 2).min(LEADERS_POLL_DELAY_MAX);
         }

@@ -21,7 +21,10 @@ mod survivors;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     panic::AssertUnwindSafe,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -119,6 +122,8 @@ pub struct Replicas {
     pub configured: Follower,
     /// Watermark: every replica assigned here with a lower id has had a log. `None` if its file was corrupt.
     placed: Mutex<Option<ReplicaId>>,
+    /// Whether the data directory may have a log that `local` lacks. Listing it is too slow for every change.
+    may_have_stray_logs: AtomicBool,
 }
 
 /// A replica that the metadata places on this node, with the settings needed to open it.
@@ -153,6 +158,7 @@ impl Replicas {
             local: RwLock::new(Default::default()),
             reconciling: tokio::sync::Mutex::default(),
             placed: Mutex::new(placed),
+            may_have_stray_logs: AtomicBool::new(true),
         }
     }
 
@@ -224,7 +230,7 @@ impl Replicas {
 
     /// How many reads of the local logs have failed.
     pub(crate) fn read_failure_count(&self) -> u64 {
-        self.metrics.read_failure_count.load(std::sync::atomic::Ordering::Relaxed)
+        self.metrics.read_failure_count.load(Relaxed)
     }
 
     /// One line for each replica here that has damaged entries, and one for each that had some since its start.
@@ -535,6 +541,10 @@ impl Replicas {
                 .extract_if(|group, local| group.0 < state.next_group() && !is_placed(*group, local.replica()))
                 .collect()
         };
+        if gone.is_empty() && !self.may_have_stray_logs.load(Relaxed) {
+            return;
+        }
+        self.may_have_stray_logs.store(true, Relaxed);
         for (group, local) in gone {
             let replica = local.replica();
             if let LocalReplicaState::Open(partition) = local {
@@ -551,6 +561,10 @@ impl Replicas {
                 return;
             }
         };
+        let is_stray = |(group, replica): &(GroupId, ReplicaId)| {
+            *group != GroupId::METADATA && self.local.read().get(group).is_none_or(|local| local.replica() != *replica)
+        };
+        self.may_have_stray_logs.store(on_disk.iter().any(is_stray), Relaxed);
         for (group, replica) in on_disk {
             if group == GroupId::METADATA || group.0 >= state.next_group() || is_placed(group, replica) {
                 continue;

@@ -28,8 +28,8 @@ use arqon_spine_core::{
         Body, Rpc,
         requests::{
             AnnounceShutdown, AnnounceStop, AnnounceTransfers, BackUpNow, Derive, GetArchiveReport, GetClientCaches,
-            GetCommitted, GetHealth, GetIdentity, GetReplicaLog, GetReplicaStatus, GetReport, GetStatus, GetUsage,
-            HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RelayReport,
+            GetCommitted, GetHealth, GetIdentity, GetLedGroups, GetReplicaLog, GetReplicaStatus, GetReport, GetStatus,
+            GetUsage, HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RelayReport,
             ReviewCanary, RoutedProduce, StartArchiveCheck, SubmitCommand, TransferLeader, UploadAgain,
         },
     },
@@ -97,7 +97,10 @@ impl PeerPort {
                 self.router.record_shutdown(AnnounceShutdown::read(request)?.0[0].into());
                 AnnounceShutdown::reply(Ok::<_, String>(()))
             }
-            GetReport::KIND => GetReport::reply(Ok::<_, String>(self.reports.own())),
+            GetReport::KIND => GetReport::reply(Ok::<_, String>(match &*GetLedGroups::read(request)?.groups {
+                [] => self.reports.own(),
+                groups => self.reports.own_led(groups),
+            })),
             RelayReport::KIND => RelayReport::reply(self.reports.relay(RelayReport::read(request)?.0[0].into()).await),
             GetReplicaStatus::KIND => GetReplicaStatus::reply(Ok::<_, String>(self.balancer.replica_status())),
             GetIdentity::KIND => {

@@ -8,7 +8,7 @@ use arqon_spine_core::{
     capacity::Capacity,
     peer::{
         call_all,
-        requests::GetReport,
+        requests::{GetLedGroups, GetReport},
         status::{Lagging, Report},
     },
 };
@@ -46,7 +46,7 @@ impl Reports {
     pub fn own(&self) -> Report {
         let published = self.router.metadata.published();
         let open = self.router.replicas.open();
-        let led = open.iter().filter(|it| it.group().is_ready() && !it.lacks_quorum()).map(Partition::group);
+        let led = open.iter().filter(|it| is_led(it)).map(Partition::group);
         let applied = |group: &Group| group.readable().borrow().index.map_or(0, |index| index.0);
         let metadata_applied = applied(self.router.metadata.group());
         let (led, applied) = led.map(|group| (group.id().0, applied(group))).unzip();
@@ -86,6 +86,20 @@ impl Reports {
         reports.push((self.router.node, self.own()));
         reports.sort_by_key(|(node, _)| node.0);
         reports
+    }
+
+    /// This node's response to [`GetLedGroups`].
+    pub fn own_led(&self, groups: &[u64]) -> Report {
+        let leads = |group: &u64| self.router.replicas.get(GroupId(*group)).is_some_and(|it| is_led(&it));
+        let next_group = self.router.metadata.published().state.next_group();
+        Report { led: groups.iter().copied().filter(leads).collect(), next_group, ..Default::default() }
+    }
+
+    /// Like [`Self::collect`], but see [`GetLedGroups`]. Its cost does not grow with the number of other partitions.
+    pub async fn collect_led(&self, groups: Vec<u64>) -> Vec<Report> {
+        let request = wire::StatusRequest { groups, ..Default::default() };
+        let others = call_all::<GetLedGroups>(REPORT_TIMEOUT, &self.router.host, self.router.others(), &request).await;
+        others.into_iter().map(|(_, report)| report).chain([self.own_led(&request.groups)]).collect()
     }
 
     /// Fetches the report of `node` for a peer that cannot reach it.
@@ -131,4 +145,8 @@ impl Reports {
         }
         (lagging, changing)
     }
+}
+
+fn is_led(partition: &Partition) -> bool {
+    partition.group().is_ready() && !partition.lacks_quorum()
 }

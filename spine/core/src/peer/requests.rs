@@ -65,6 +65,8 @@ requests! {
     UploadAgain = "upload-again": LostExtent => bool;
     /// Asks for a node's status report.
     GetReport = "report": () => Report;
+    /// Asks only for `next_group`, and for which of some groups are `led`. Nodes of 0.6.0 send their whole report.
+    GetLedGroups = "report": wire::StatusRequest => Report;
     /// Asks for the status report of a third node, which the sender cannot reach.
     RelayReport = "relay-report": Numbers<1> => Report;
     /// Asks for the status of a node's replicas.
