@@ -1,6 +1,10 @@
 //! Asks the broker for the state of a pipeline: a job and the steps that it has handed over to (ADR 58).
 
-use std::{collections::HashSet, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    fmt,
+    time::Duration,
+};
 
 use arqon_proto::{
     limits::PIPELINE_COUNT_MAX,
@@ -48,6 +52,9 @@ pub(crate) type Location = (String, u32, u64);
 pub(crate) fn location_of(step: &PipelineStep) -> Location {
     (step.topic.clone(), step.partition, step.offset)
 }
+
+/// Parts of pipelines with their first and last step, by the job that was asked about.
+type Sections = BTreeMap<Location, Pipeline>;
 
 /// Which steps are wanted besides the first and the last.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,14 +111,52 @@ impl JobHandle {
         Self::new(self.router.clone(), self.results.clone(), step.topic.as_str().into(), step.partition, step.offset, 0)
     }
 
-    /// The pipelines of these jobs of this job's partition.
+    /// The pipelines of these jobs of this job's partition. They are fetched in short sections, and each section once,
+    /// so that the cost is linear even if the jobs are the steps of one chain.
     pub(crate) async fn pipelines_of(&self, jobs: &[u64]) -> Result<Vec<Pipeline>, Error> {
-        let mut pipelines = Vec::new();
-        for page in jobs.chunks(PIPELINE_COUNT_MAX) {
-            let query = PipelineQuery { jobs: page.to_vec(), ..Default::default() };
-            pipelines.extend(self.completed(query, Steps::Ends).await?.pipelines);
+        let (topic, partition, _) = self.location();
+        let starts = Vec::from_iter(jobs.iter().map(|job| (topic.to_owned(), partition, *job)));
+        let mut sections = Sections::new();
+        let mut unknown = BTreeSet::from_iter(starts.iter().cloned());
+        let mut deadline = None;
+        while !unknown.is_empty() {
+            let asked = Vec::from_iter(unknown);
+            self.fetch_sections(&asked, &mut sections).await?;
+            let ends = asked.iter().filter_map(|start| continuation(&sections[start]));
+            unknown = ends.filter(|end| !sections.contains_key(end)).collect();
+            let is_late = Instant::now() >= *deadline.get_or_insert(Instant::now() + FOLLOW_TIME_MAX);
+            if let Some(next) = unknown.first().filter(|_| is_late) {
+                return Err(too_long(next));
+            }
         }
-        if pipelines.len() == jobs.len() { Ok(pipelines) } else { Err(Error::unexpected(self.location().0)) }
+        Ok(starts.iter().map(|start| splice(&mut sections, start)).collect())
+    }
+
+    /// `starts` is sorted.
+    async fn fetch_sections(&self, starts: &[Location], sections: &mut Sections) -> Result<(), Error> {
+        let mut pages = Vec::new();
+        for same_partition in starts.chunk_by(|one, next| (&one.0, one.1) == (&next.0, next.1)) {
+            pages.extend(same_partition.chunks(PIPELINE_COUNT_MAX));
+        }
+        for page in pages {
+            let (topic, partition, offset) = page[0].clone();
+            // This handle knows whether its topic has been re-created.
+            let first = match self.location() {
+                (own, own_partition, _) if (own, own_partition) == (&topic, partition) => self.clone(),
+                _ => self.step(&PipelineStep { topic, partition, offset, ..Default::default() }),
+            };
+            let jobs = page.iter().map(|start| start.2).collect();
+            let list = first.query(PipelineQuery { jobs, all_steps: true, ..Default::default() }, 1).await?;
+            if list.pipelines.len() != page.len() {
+                return Err(Error::unexpected(first.location().0));
+            }
+            for (start, mut section) in page.iter().zip(list.pipelines) {
+                let last = section.steps.pop();
+                section.steps = section.steps.into_iter().next().into_iter().chain(last).collect();
+                sections.insert(start.clone(), section);
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn pipeline_with(&self, wanted: Steps) -> Result<Pipeline, Error> {
@@ -130,15 +175,11 @@ impl JobHandle {
             let mut visited = HashSet::new();
             while let Some(last) = pipeline.steps.last().filter(|_| pipeline.incomplete) {
                 if !visited.insert(location_of(last)) {
-                    pipeline.set_state(PipelineState::Unknown);
-                    pipeline.reason = "its steps hand over in a cycle".to_owned();
-                    pipeline.incomplete = false;
+                    end_in_cycle(pipeline);
                     break;
                 }
                 if Instant::now() >= deadline {
-                    let (topic, partition, offset) = location_of(last);
-                    let reason = format!("it is too long; pause {topic}, and continue at {topic}/{partition}/{offset}");
-                    return Err(timed_out("follow a pipeline", &reason));
+                    return Err(too_long(&location_of(last)));
                 }
                 let mut query = wanted.query();
                 query.hold &= !last.shared;
@@ -181,6 +222,44 @@ impl JobHandle {
     }
 }
 
+fn too_long((topic, partition, offset): &Location) -> Error {
+    let reason = format!("it is too long; pause {topic}, and continue at {topic}/{partition}/{offset}");
+    timed_out("follow a pipeline", &reason)
+}
+
+fn end_in_cycle(pipeline: &mut Pipeline) {
+    pipeline.set_state(PipelineState::Unknown);
+    "its steps hand over in a cycle".clone_into(&mut pipeline.reason);
+    pipeline.incomplete = false;
+}
+
+/// Where the next section starts.
+fn continuation(section: &Pipeline) -> Option<Location> {
+    section.steps.last().filter(|_| section.incomplete).map(location_of)
+}
+
+/// The whole pipeline from `start`. Each section on the way is replaced by its whole pipeline, so it is passed once.
+fn splice(sections: &mut Sections, start: &Location) -> Pipeline {
+    let mut path = Vec::new();
+    let mut next = Some(start.clone());
+    // A section that is missing has been taken by this loop, so the steps form a cycle.
+    while let Some((at, section)) = next.and_then(|at| sections.remove_entry(&at)) {
+        next = continuation(&section);
+        path.push((at, section));
+    }
+    let mut rest = None;
+    for (at, mut section) in path.into_iter().rev() {
+        match rest {
+            Some(rest) => append(&mut section, rest, Steps::Ends),
+            None if section.incomplete => end_in_cycle(&mut section),
+            None => {}
+        }
+        sections.insert(at, section.clone());
+        rest = Some(section);
+    }
+    rest.unwrap_or_default()
+}
+
 /// Continues `pipeline` with `rest`, which starts at its last step.
 fn append(pipeline: &mut Pipeline, mut rest: Pipeline, wanted: Steps) {
     let mut steps = std::mem::take(&mut pipeline.steps);
@@ -206,6 +285,19 @@ mod tests {
     fn part(offsets: std::ops::Range<u64>) -> Pipeline {
         let step = |offset| PipelineStep { offset, follow_up: offset == 2, ..Default::default() };
         Pipeline { step_count: offsets.end - offsets.start, steps: offsets.map(step).collect(), ..Default::default() }
+    }
+
+    #[test]
+    fn sections_that_form_a_cycle_have_an_unknown_outcome() {
+        let at = |offset| (String::new(), 0, offset);
+        let mut back = part(2..4);
+        back.steps[1].offset = 1;
+        let sections = [(0, part(0..2)), (1, part(1..3)), (2, back)];
+        let mut sections = Sections::from(sections.map(|(job, it)| (at(job), Pipeline { incomplete: true, ..it })));
+        for job in 0..3 {
+            let pipeline = splice(&mut sections, &at(job));
+            assert!(!pipeline.incomplete && pipeline.reason.contains("cycle"), "{pipeline:?}");
+        }
     }
 
     #[test]

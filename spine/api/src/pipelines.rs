@@ -15,6 +15,8 @@ use super::authorize;
 
 /// After this time, a pipeline is reported as incomplete.
 const FOLLOW_TIME: Duration = Duration::from_secs(3);
+/// Listed for each of several jobs. They may be the steps of one chain, which must not be followed once for each.
+const BATCHED_STEP_COUNT_MAX: usize = 8;
 
 /// Follows pipelines with a client's permissions.
 pub(super) struct PipelineReader<'a> {
@@ -42,8 +44,11 @@ impl<'a> PipelineReader<'a> {
         let start = |offset: u64| Trail::new(&request.topic, request.partition, offset);
         let hold = query.hold && query.all_steps && query.jobs.is_empty();
         let trails = match query.jobs.len() {
-            0 if query.all_steps => vec![start(request.offset).with_all_steps()],
+            0 if query.all_steps => vec![start(request.offset).with_all_steps(PIPELINE_COUNT_MAX)],
             0 => vec![start(request.offset)],
+            1..=PIPELINE_COUNT_MAX if query.all_steps => {
+                query.jobs.iter().map(|job| start(*job).with_all_steps(BATCHED_STEP_COUNT_MAX)).collect()
+            }
             1..=PIPELINE_COUNT_MAX => query.jobs.iter().copied().map(start).collect(),
             count => {
                 let message = format!("jobs has {count} entries, the limit is {PIPELINE_COUNT_MAX}; split the request");

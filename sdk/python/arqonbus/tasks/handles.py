@@ -33,6 +33,8 @@ class TaskHandle(Generic[R_co]):
     def __init__(self, task: Task[..., R_co, Any], job: JobHandle) -> None:
         """Use `Task.submit` or `Task.job`."""
         self._task, self._job = task, job
+        # Where `status` continues. A step that has handed over has succeeded, so it is not retried.
+        self._last_handover: _core.JobHandle | None = None
 
     @property
     def reference(self) -> str:
@@ -128,9 +130,19 @@ class TaskHandle(Generic[R_co]):
         return await self._status(outcome)
 
     async def _status(self, wait: Wait) -> JobState:
-        step = self._job._core
-        while (status := await wait(step.describe()))["state"] == "done" and (later := await _later_step(wait, step)):
-            step = later
+        step = self._last_handover or self._job._core
+        status = await wait(step.describe())
+        if status["state"] == "gone" and step is not self._job._core:
+            self._last_handover = None
+            return await self._status(wait)
+        # The broker follows many handovers in one request. Unlike this handle, it starts at the job's latest run.
+        is_unretried = status["state"] == "done" and status["latest_run"] is None
+        if is_unretried and len(steps := (await wait(step.pipeline()))["steps"]) > 1:
+            job_at = self._task.app.bus.job_at
+            self._last_handover, step = (job_at(it["topic"], it["partition"], it["offset"])._core for it in steps[-2:])
+            status = await wait(step.describe())
+        while status["state"] == "done" and (later := await _later_step(wait, step)):
+            step, status = later, await wait(later.describe())
         return JobState(**status)
 
     def logs(self, *, follow: bool = False) -> Iterator[JobReport]:

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from arqonbus import App, BusClient, BusError, Call, CancelledPipeline, JobFailed, Retry, current_job
+from arqonbus.tasks import handles
 
 
 def eventually(condition):
@@ -91,6 +92,23 @@ def test_listings_histories_and_waits_have_the_final_outcome(app, bus, local_bus
         ["cancelled", "cancelled", None],
     ]
     assert bus.history(topic, pipeline=False).to_pandas().outcome[0] == "handed-over"
+
+
+def test_status_and_history_do_not_follow_a_chain_step_by_step(app, bus, monkeypatch):
+    @app.task(partitions=3)
+    def down(n: int) -> int | Call[int]:
+        return down.call(n - 1) if n else 7
+
+    app.start()
+    job = down.submit(30)
+    assert job.result(60) == 7
+    followed, later_step = [], handles._later_step
+    monkeypatch.setattr(handles, "_later_step", lambda wait, at: followed.append(at.location) or later_step(wait, at))
+    last = job.pipeline().steps[-1]
+    assert job.status().job_id == bus.job_at(last.topic, last.partition, last.offset).status().job_id
+    assert job._last_handover.pipeline().wait()["step_count"] == 2 and job.status().state == "done"
+    assert set(followed) <= {(last.topic, last.partition, last.offset)}
+    assert bus.history(down.topic).to_pandas().result.tolist() == [7] * 31
 
 
 def test_a_circuit_passes_on_results_and_not_references(app, bus):

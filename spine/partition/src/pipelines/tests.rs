@@ -52,7 +52,7 @@ impl StepSource for Queue {
 #[tokio::test]
 async fn a_long_chain_is_resumed_at_its_last_step() {
     let mut trail = Trail::new("a.jobs", 0, 0);
-    let mut paged = trail.clone().with_all_steps();
+    let mut paged = trail.clone().with_all_steps(250);
     assert_eq!(Queue::advance(|job| (job < 999).then_some(job + 1), vec![&mut trail, &mut paged]).await, 1_000);
     assert_eq!((paged.describe().steps.len(), paged.describe().incomplete), (250, true));
     assert_eq!(Queue::advance(|job| (job < 1_000).then_some(job + 1), vec![&mut trail]).await, 2);

@@ -50,7 +50,8 @@ pub struct Trail {
     is_reached: bool,
     /// The first and the last step, or all, each with whether it is shared.
     steps: Vec<(Arc<FoundStep>, bool)>,
-    keeps_all: bool,
+    /// If set, it keeps every step, and stops after this many.
+    page_count: Option<usize>,
     step_count: u64,
     has_joins: bool,
     /// The last step whose number is a power of two. A cycle returns to it (Brent's algorithm).
@@ -82,9 +83,9 @@ impl Trail {
         Self { target, ownership: Ownership::Step { parent_topic: parent_topic.to_owned() }, ..Default::default() }
     }
 
-    /// Keeps every step, and stops after one page of them.
-    pub fn with_all_steps(self) -> Self {
-        Self { keeps_all: true, ..self }
+    /// Keeps every step, and stops after `count_max` of them.
+    pub fn with_all_steps(self, count_max: usize) -> Self {
+        Self { page_count: Some(count_max), ..self }
     }
 
     /// `None` if the last advance did not get to the pipeline's current step.
@@ -131,7 +132,7 @@ impl Trail {
             Ok(state) => state.map(|state| (state, "")),
             Err(reason) => Some((PipelineState::Unknown, reason)),
         };
-        self.answer.is_none() && self.steps.len() < limits::PIPELINE_COUNT_MAX
+        self.answer.is_none() && self.page_count.is_none_or(|count| self.steps.len() < count)
     }
 
     /// The state if the pipeline stops at this step, or why that is unknown.
@@ -146,7 +147,7 @@ impl Trail {
             return Err(CYCLE);
         }
         let is_shared = self.ownership.is_shared(step, &found.parent_topic);
-        if self.is_reached || (!self.keeps_all && self.steps.len() == 2) {
+        if self.is_reached || (self.page_count.is_none() && self.steps.len() == 2) {
             self.steps.pop();
         }
         self.steps.push((found.clone(), is_shared));
