@@ -108,6 +108,9 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     };
     let connected = connected.await;
     let limit = connected.as_ref().map(|(topic, _)| SizeLimit::of(topic)).unwrap_or_default();
+    if let (Some(_), Some(path)) = (&args.join.then, &args.file) {
+        join::check_count(path, format, limit.clone()).await?;
+    }
     let mut input =
         if args.tombstone { Input::empty_payload() } else { Input::open(args.file.as_deref(), format, limit).await? };
     let (topic, mut client) = connected?;

@@ -69,6 +69,12 @@ fn a_follow_up_runs_when_all_jobs_have_ended_however_they_ended() {
 
     let error = fail(&mut cluster.arqon(&["publish", "a.jobs", "--then", "a.results", "--join-id", "no"]), b"x\n", 1);
     assert!(error.contains("a.results is not a jobs topic"), "{error}");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "x\n".repeat(200_001)).unwrap();
+    let too_many =
+        ["publish", "a.jobs", "--then", "b.jobs", "--join-id", "no", "--file", file.path().to_str().unwrap()];
+    let error = fail(&mut cluster.arqon(&too_many), b"", 1);
+    assert!(error.contains("limited to 200000"), "{error}");
     assert_eq!(json_of(&cluster, "job list a.jobs --id no/0", "")["jobs"], json!([]));
     cluster.stop();
 }

@@ -59,6 +59,9 @@ def test_asyncio_joins_with_a_timeout_and_administers(local_bus: LocalBus, jobs:
         async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as bus:
             with pytest.raises(Invalid, match="not valid JSON"):
                 await bus.submit_join(jobs, [{}, {"x": object()}], then=jobs)
+            # The count is checked before any payload is encoded.
+            with pytest.raises(Invalid, match="limited to 200000"):
+                await bus.submit_join(jobs, [{"x": object()}] * 200_001, then=jobs)
             assert (await bus.list_jobs_page(jobs)).jobs == []
             join = await bus.submit_join(jobs, [{}, {}], then=jobs, join_timeout=0.1, needs=["absent"])
             await join.jobs[0].cancel()

@@ -107,6 +107,8 @@ impl Client {
         jobs: impl IntoIterator<Item = NewEvent>,
         follow_up: FollowUp,
     ) -> Result<Join, Error> {
+        let jobs = jobs.into_iter();
+        JoinWriter::check_count(jobs.size_hint().0)?;
         let mut writer = self.join_writer(topic, follow_up).await?;
         for job in jobs {
             writer.add(job).await?;
@@ -203,6 +205,17 @@ impl Client {
 }
 
 impl JoinWriter {
+    /// Lets a caller that knows the number of its jobs refuse a join before any of them is sent.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if `count` exceeds the limit of 200,000.
+    pub fn check_count(count: usize) -> Result<(), Error> {
+        if count > limits::JOINED_COUNT_MAX {
+            return Err(Error::invalid("jobs", format!("of one join are limited to {}", limits::JOINED_COUNT_MAX)));
+        }
+        Ok(())
+    }
+
     /// Sends a job without waiting for its acknowledgement. If the join's id is in use, keeps it in memory until
     /// [`Self::finish`] has compared the joins.
     ///
@@ -219,9 +232,7 @@ impl JoinWriter {
 
     async fn try_add(&mut self, mut job: NewEvent) -> Result<(), Error> {
         let index = self.added_count();
-        if index == limits::JOINED_COUNT_MAX {
-            return Err(Error::invalid("jobs", format!("of one join are limited to {index}")));
-        }
+        Self::check_count(index + 1)?;
         if let Some(id) = &self.id {
             let default_id = format!("{id}/{index}");
             let own_id = id_of(&job).filter(|own| *own != default_id);

@@ -144,6 +144,42 @@ async fn the_sdk_follows_a_handover_unless_it_is_asked_for_one_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_steps_of_one_chain_are_not_each_followed_to_its_end() {
+    let (cluster, client) = start().await;
+    submit(&client, "a.jobs", plain()).await;
+    for step in 0..40 {
+        let [from, to] = [step, step + 1].map(|step| ["a.jobs", "b.jobs"][step % 2]);
+        let id = if step == 20 { "shared".to_owned() } else { format!("step-{step:032}") };
+        hand_over(&client, from, to, &id).await;
+    }
+    finish(&client, "a.jobs", Record::default()).await;
+    let jobs = Vec::from_iter(0..=20);
+    let whole = query(&client, "a.jobs", 0, PipelineQuery { jobs: jobs.clone(), ..Default::default() }).await;
+    assert_eq!((whole[0].state(), whole[0].step_count), (PipelineState::Succeeded, 41));
+
+    let before = cluster.metric(0, "arqon_requests_total").await;
+    assert_eq!(client.pipelines("a.jobs", 0, &jobs).await.unwrap(), whole);
+    // One for each queue, and at most as many to describe them.
+    assert!(cluster.metric(0, "arqon_requests_total").await - before <= 4);
+
+    let pipeline = Some(PipelineQuery { jobs, all_steps: true, ..Default::default() });
+    let request = wire::DescribeJob { topic: "a.jobs".into(), pipeline, ..Default::default() };
+    let (answer, _) = client.request(Body::DescribeJob(request), Vec::new()).await.unwrap();
+    let Body::JobDescription(job) = answer else { panic!("{answer:?}") };
+    assert!(job.pipelines.unwrap().pipelines.iter().all(|section| section.step_count <= 8));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_with_too_many_members_submits_none() {
+    let (_cluster, client) = start().await;
+    let members = std::iter::repeat_n(plain(), arqon_proto::limits::JOINED_COUNT_MAX + 1);
+    let follow_up = FollowUp { topic: "c.jobs".into(), ..Default::default() };
+    let error = client.submit_join("a.jobs", members, follow_up).await.unwrap_err();
+    assert!(error.to_string().contains("limited to 200000"), "{error}");
+    assert_eq!(submit(&client, "a.jobs", plain()).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pipeline_has_the_outcome_of_its_last_steps_latest_run() {
     let (cluster, client) = start().await;
     submit(&client, "a.jobs", plain()).await;

@@ -1,13 +1,13 @@
 //! `arqon publish --then`: the input is a set of jobs with a follow-up job.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
-use arqon_sdk::{Client, Error, FollowUp, JobHandle, JobOutcome, NewEvent};
+use arqon_sdk::{Client, Error, FollowUp, JobHandle, JobOutcome, JoinWriter, NewEvent};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::PublishArgs;
-use super::input::Input;
+use super::input::{Format, Input, SizeLimit};
 use super::job_options::{parse_delay, parse_id, parse_label};
 use crate::command::consume::{event_document, print_result};
 use crate::{Failure, output};
@@ -38,6 +38,21 @@ impl JoinOptions {
         let job = NewEvent::new(self.then_payload.clone().unwrap_or_default()).needs(&self.then_needs);
         Some(FollowUp { topic: self.then.clone()?, job, id: self.join_id.clone(), timeout: self.join_timeout })
     }
+}
+
+/// Refuses a file with too many jobs before any is submitted. A pipe can be read only once, so it is not counted.
+pub(super) async fn check_count(path: &Path, format: Format, limit: SizeLimit) -> Result<(), Failure> {
+    if format == Format::Whole || !path.is_file() {
+        return Ok(());
+    }
+    let mut input = Input::open(Some(path), Format::Lines, limit).await?;
+    input.skip_blank_lines();
+    let mut count = 0;
+    while input.next().await.map_err(|failure| failure.at(path.display()))?.is_some() {
+        count += 1;
+        JoinWriter::check_count(count)?;
+    }
+    Ok(())
 }
 
 /// Submits each payload of `input` as a job, and then the follow-up. Returns the follow-up and the number of jobs.

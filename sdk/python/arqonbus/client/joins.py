@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import operator
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -133,10 +134,10 @@ class JoinBase:
             raise Invalid(message, "INVALID", field="payloads")
         if (rows := rows_of(payloads)) is not None:
             payloads = rows
+        check_join_size("payloads", operator.length_hint(payloads))
         # Everything is encoded first, so that a payload that cannot be encoded leaves no jobs behind.
         jobs = [_event_of(payload, options) for payload in itertools.islice(payloads, JOINED_COUNT_MAX + 1)]
-        if len(jobs) > JOINED_COUNT_MAX:
-            raise Invalid(f"payloads of one join are limited to {JOINED_COUNT_MAX}", "INVALID", field="payloads")
+        check_join_size("payloads", len(jobs))
         follow_up, timeout = _event_of(then_payload, {}), None if join_timeout is None else seconds(join_timeout)
         if join_id is None and follow_up.as_event(then).job_id is None:
             join_id = _default_id(executions, topic, then)
@@ -166,6 +167,11 @@ def deadline_of(follow_up: ReceivedJob | _core.Event) -> float:
     # The event's time is when it became due. A UUIDv7 starts with the time of its submission.
     submitted_ms = min(int.from_bytes(event.id[:6]), event.time_ms) if event.id[6] >> 4 == 7 else event.time_ms
     return (submitted_ms + float(event.headers.get("arqonbus-after-timeout-ms", math.inf))) / 1_000
+
+
+def check_join_size(field: str, count: int) -> None:
+    if count > JOINED_COUNT_MAX:
+        raise Invalid(f"{field} of one join are limited to {JOINED_COUNT_MAX}", "INVALID", field=field)
 
 
 def _event_of(payload: Payload | _core.NewEvent, options: JobOptions) -> _core.NewEvent:
