@@ -9,6 +9,7 @@ use std::{
 
 use arqon_proto::{
     SCHEDULE_TIME_HEADER,
+    limits::PIPELINE_COUNT_MAX,
     provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA},
     wire::{self, PipelineState, change_schedule::Change, frame::Body},
 };
@@ -116,12 +117,21 @@ impl Actor {
     }
 
     /// Asks the broker about a pipeline, and records its final outcome if it has one.
-    async fn has_ended(&self, name: &str, (topic, partition, offset): (&str, u32, u64)) -> bool {
-        let pipeline = Some(Default::default());
+    async fn has_ended(&self, name: &str, location: (&str, u32, u64)) -> bool {
+        self.pipelines(location, Vec::new()).await.pop().is_some_and(|pipeline| self.note_end(name, pipeline))
+    }
+
+    /// The pipelines of `jobs`, or else of the job at `offset`. Returns none if the request fails.
+    async fn pipelines(&self, (topic, partition, offset): (&str, u32, u64), jobs: Vec<u64>) -> Vec<wire::Pipeline> {
+        let pipeline = Some(wire::PipelineQuery { jobs, ..Default::default() });
         let request = wire::DescribeJob { topic: topic.to_owned(), partition, offset, pipeline, ..Default::default() };
         let answer = self.connection.request(Body::DescribeJob(request), Vec::new()).await;
-        let Ok((Body::JobDescription(job), _)) = answer else { return false };
-        let Some(pipeline) = job.pipelines.and_then(|mut list| list.pipelines.pop()) else { return false };
+        let Ok((Body::JobDescription(job), _)) = answer else { return Vec::new() };
+        job.pipelines.unwrap_or_default().pipelines
+    }
+
+    /// Records the final outcome of a pipeline, and returns whether it has one.
+    fn note_end(&self, name: &str, pipeline: wire::Pipeline) -> bool {
         let end = match pipeline.state() {
             PipelineState::Open => return false,
             PipelineState::Unknown if pipeline.incomplete => return false,
@@ -142,12 +152,23 @@ impl Actor {
         }
         until_answered(&self.connection, change_schedule(&self.shared, Change::Paused(true))).await;
         for topic in queues(&self.shared) {
-            for job in self.list(&topic).await {
-                while !job.job_id.is_empty()
-                    && !self.has_ended(&job.job_id, (topic.as_str(), job.partition, job.offset)).await
-                {
-                    sleep(POLL_INTERVAL).await;
-                }
+            let mut open = self.list(&topic).await;
+            open.retain(|job| !job.job_id.is_empty());
+            while let Some(&wire::JobSummary { partition, .. }) = open.first() {
+                let page = open.extract_if(.., |job| job.partition == partition).take(PIPELINE_COUNT_MAX).collect();
+                self.await_ends(&topic, page).await;
+            }
+        }
+    }
+
+    /// Asks about these jobs of one partition together, until all their pipelines have ended.
+    async fn await_ends(&self, topic: &str, mut open: Vec<wire::JobSummary>) {
+        while let Some(first) = open.first() {
+            let offsets = open.iter().map(|job| job.offset).collect();
+            let mut pipelines = self.pipelines((topic, first.partition, first.offset), offsets).await.into_iter();
+            open.retain(|job| !pipelines.next().is_some_and(|pipeline| self.note_end(&job.job_id, pipeline)));
+            if !open.is_empty() {
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
