@@ -10805,6 +10805,8 @@ pub struct OpenJobsRequest {
     pub offsets: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "3")]
     pub wait_ms: u32,
+    #[prost(uint32, tag = "4")]
+    pub results_wait_ms: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddGroupRequest {
@@ -10907,6 +10909,8 @@ pub struct FindResultsRequest {
     pub moved_jobs: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, tag = "30")]
     pub only_answered: bool,
+    #[prost(uint32, tag = "31")]
+    pub wait_ms: u32,
     #[prost(bool, tag = "17")]
     pub with_handovers: bool,
     #[prost(uint64, tag = "18")]
@@ -10959,6 +10963,8 @@ pub struct ResultLink {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindStepsRequest {
+    #[prost(uint32, tag = "31")]
+    pub wait_ms: u32,
     #[prost(uint64, tag = "1")]
     pub group: u64,
     #[prost(message, repeated, tag = "2")]

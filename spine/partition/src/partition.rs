@@ -645,9 +645,9 @@ impl Partition {
         crate::jobs::moved_keys::find_unsettled(self.replica(), request).await
     }
 
-    /// Those of these jobs, by original offset, that have not ended. For `wait_ms`, see [`wire::OpenJobsRequest`].
-    pub async fn open_jobs(&self, offsets: RoaringTreemap, wait_ms: u32) -> Result<RoaringTreemap, Error> {
-        self.parts.queue.open_jobs(offsets, wait_ms).await
+    /// Those of these jobs, by original offset, that have not ended.
+    pub async fn open_jobs(&self, offsets: RoaringTreemap, wait: crate::JobsWait) -> Result<RoaringTreemap, Error> {
+        self.parts.queue.open_jobs(offsets, wait).await
     }
 
     /// The latest runs of some jobs, with their results and handovers.

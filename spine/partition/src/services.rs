@@ -15,7 +15,7 @@ pub use self::{
     clock::ClockServices,
     metadata::MetadataServices,
     policies::PolicyServices,
-    routing::RoutingServices,
+    routing::{JobsWait, RoutingServices},
     steps::{JobsPartition, StepSource},
 };
 use super::{NodeCompaction, ReadAhead};

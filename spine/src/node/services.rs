@@ -156,7 +156,7 @@ impl RoutingServices for NodeServices {
         topic_id: Bytes,
         partition: u32,
         offsets: &RoaringTreemap,
-        wait_ms: u32,
+        wait: arqon_spine_partition::JobsWait,
     ) -> BoxFuture<'static, Result<RoaringTreemap, Error>> {
         let router = self.router.clone();
         let offsets = to_bytes(offsets);
@@ -171,7 +171,12 @@ impl RoutingServices for NodeServices {
             }
             let topic = router.current_topic(&tenant, &topic)?;
             let placement = placement(&topic, partition)?;
-            let request = wire::OpenJobsRequest { group: placement.group, offsets, wait_ms };
+            let request = wire::OpenJobsRequest {
+                group: placement.group,
+                offsets,
+                wait_ms: wait.settlement_ms,
+                results_wait_ms: wait.results_ms,
+            };
             let open = router.call_at_leader::<OpenJobs>(placement, &request).await?;
             to_offsets(&open, "open jobs").map_err(|cause| error(ErrorKind::Internal, cause))
         })

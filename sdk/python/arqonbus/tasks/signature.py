@@ -39,7 +39,8 @@ Arguments = dict[str, Any]
 
 SORTED_JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True)
 CAPITAL_N, CAPITAL_I = b"NI"
-GENERATOR_TYPES = (Iterator, Iterable, Generator, AsyncIterator, AsyncIterable, AsyncGenerator)
+ITERATOR_TYPES = (Iterator, Generator, AsyncIterator, AsyncGenerator)
+GENERATOR_TYPES = (*ITERATOR_TYPES, Iterable, AsyncIterable)
 
 
 class Signature:
@@ -68,6 +69,7 @@ class Signature:
         self._required = [
             it.name for it in self._parameters.values() if it.default is it.empty and it.name != self._variadic
         ]
+        self.defaults = {it.name: it.default for it in self._parameters.values() if it.default is not it.empty}
         kinds = {field: hints.get(field, Any) for field in self.names}
         self.is_first_untyped = next(iter(kinds.values()), None) in (Any, list, list[Any])
         if self._variadic:
@@ -76,8 +78,8 @@ class Signature:
         self._arguments = ObjectReader(object_type(name, kinds, ()))
         self._others_kind = dict.__class_getitem__((str, hints.get(self._keywords or "", Any)))
         self._others = Reader(self._others_kind, "")
-        self.is_generator = is_generator(function)
         returned = unaliased(hints.get("return", Any))
+        self.is_generator = is_generator(function) or origin_of(returned) in ITERATOR_TYPES
         is_stream = self.is_generator and origin_of(returned) in GENERATOR_TYPES
         self._item_kind = next(iter(get_args(returned)), Any) if is_stream else Any
         self._result_kind = list.__class_getitem__(self._item_kind) if is_stream else _final(hints.get("return", Any))

@@ -7,11 +7,13 @@ import functools
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from .._core import Topic
 from ..client import side_calls
 from ..client.handles import JobHandle
+from ..client.joins import JOINED_COUNT_MAX, check_join_size
 from ..client.progress import Progress
 from ..errors import Invalid
 from ..runtime.locks import cached_property
@@ -110,7 +112,8 @@ class Task(Generic[P, R_co, Direct_co]):
 
         It runs once all have ended, and fails if one of them did.
         """
-        members, arguments = list(calls), self._signature.bind((None, *args), kwargs)
+        members, arguments = list(islice(calls, JOINED_COUNT_MAX + 1)), self._signature.bind((None, *args), kwargs)
+        check_join_size("calls", len(members))
         if not all(
             isinstance(it, Call) and it.members is None and it.task.topic == members[0].task.topic for it in members
         ):

@@ -228,3 +228,12 @@ def test_handlers_worker_loops_and_commands_record_parents(bus, local_bus, jobs)
     assert tree(local_bus, f"{jobs}/0/0", "--down") == (jobs, [(second, [(third, [(fourth, [])])])])
     affected = local_bus.run("trace", "--calibration", "of-parents")
     assert f"{fourth}/0/1" in affected and f"{fourth}/0/0" not in affected
+
+
+def test_a_join_of_too_many_calls_is_refused_without_reading_them_all():
+    @App().task
+    def total(values: list[int]) -> int:
+        return sum(values)
+
+    with pytest.raises(Invalid, match="calls of one join are limited to 200000"):
+        total.join(itertools.repeat(total.call([])))

@@ -221,7 +221,8 @@ async fn add_group(partition: &Partition, request: &wire::AddGroupRequest) -> Re
 
 async fn open_jobs(partition: &Partition, request: &wire::OpenJobsRequest) -> Result<Bytes, Error> {
     let offsets = to_offsets(&request.offsets, "offsets").map_err(|cause| invalid("offsets", cause))?;
-    partition.open_jobs(offsets, request.wait_ms).await.map(|open| to_bytes(&open))
+    let wait = arqon_spine_partition::JobsWait { settlement_ms: request.wait_ms, results_ms: request.results_wait_ms };
+    partition.open_jobs(offsets, wait).await.map(|open| to_bytes(&open))
 }
 
 async fn schedule_states(

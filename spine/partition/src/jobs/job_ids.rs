@@ -191,8 +191,14 @@ async fn release(replica: &Replica, leading: &Leading) -> bool {
 
 async fn open_parents(replica: &Replica, parents: &Parents) -> RoaringTreemap {
     let tenant = replica.topic.tenant.clone();
-    let open =
-        replica.services.open_jobs(tenant, parents.topic.clone(), Bytes::new(), parents.partition, &parents.offsets, 0);
+    let open = replica.services.open_jobs(
+        tenant,
+        parents.topic.clone(),
+        Bytes::new(),
+        parents.partition,
+        &parents.offsets,
+        crate::JobsWait::default(),
+    );
     match timeout(ANSWER_TIMEOUT, open).await {
         Ok(Ok(open)) => open,
         Ok(Err(cause)) if cause.kind == ErrorKind::NotFound => RoaringTreemap::new(),

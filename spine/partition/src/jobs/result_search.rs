@@ -10,13 +10,14 @@ use arqon_spine_core::{
     error::{Error, ErrorKind, error},
     state::truncated,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::result_index::ResultIndex;
 use crate::log::scan::Scanner;
 use crate::{Replica, Trail};
 
 const TIMEOUT_MS_MAX: u32 = 1_000;
+const WAIT_MS_MAX: u32 = 100;
 const STEP_COUNT_MAX: u64 = 16_384;
 /// Bytes read at a time towards the end of the log.
 const STEP_SIZE: usize = 256 << 10;
@@ -39,6 +40,11 @@ pub(crate) async fn find(
         let answered = replica.machine.lock().state.answered_jobs(request);
         return Ok(FoundResults { answered: Some(answered.to_message()), ..Default::default() });
     }
+    if request.wait_ms > 0 {
+        let _ =
+            timeout(Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX).into()), await_results(replica, request))
+                .await;
+    }
     let handover_end = replica.machine.lock().state.handover_end(&request.jobs_topic);
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.min(TIMEOUT_MS_MAX).into());
     let start = replica.log_start().0;
@@ -51,6 +57,14 @@ pub(crate) async fn find(
     let (_, contested) = search.by_possible_results(&found.results.iter().map(|result| result.job).collect::<Vec<_>>());
     let job_end = replica.machine.lock().state.answered_end(&request.jobs_topic);
     Ok(FoundResults { job_end, handover_end, contested: contested.into_iter().collect(), ..found })
+}
+
+async fn await_results(replica: &Replica, request: &FindResultsRequest) {
+    let mut applied = replica.group.readable();
+    let lacks_one =
+        || replica.machine.lock().state.possible_result_counts(&request.jobs_topic, &request.jobs).contains(&0);
+    applied.mark_unchanged();
+    while lacks_one() && applied.changed().await.is_ok() {}
 }
 
 struct Search<'a> {

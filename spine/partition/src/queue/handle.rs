@@ -44,7 +44,7 @@ use super::{
     rig::{Clearance, RigRequest, await_lost_pulse},
 };
 use crate::{
-    Replica,
+    JobsWait, Replica,
     error::{overloaded, unknown_outcome},
     jobs::{job_stamps::read_job_stamp, step_values::CheckedSteps},
     live_jobs::WorkerVersion,
@@ -565,7 +565,7 @@ impl QueueHandle {
     ///
     /// # Errors
     /// NOT_LEADER.
-    pub(crate) async fn open_jobs(&self, mut offsets: RoaringTreemap, wait_ms: u32) -> Result<RoaringTreemap, Error> {
+    pub(crate) async fn open_jobs(&self, mut offsets: RoaringTreemap, wait: JobsWait) -> Result<RoaringTreemap, Error> {
         self.replica.require_leader()?;
         let end = || self.replica.group.readable().borrow().next_offset.0;
         if offsets.max().is_some_and(|last| last >= end()) {
@@ -573,9 +573,11 @@ impl QueueHandle {
             self.replica.confirm_leader().await?;
         }
         offsets.remove_range(if self.replica.class == TopicClass::Jobs { end() } else { 0 }..);
-        match wait_ms {
-            0 => Ok(ends::open_jobs(&self.replica, offsets).await),
-            _ => ends::await_settlement(&self.replica, offsets, Duration::from_millis(wait_ms.into())).await,
+        match wait {
+            JobsWait { settlement_ms: 0, results_ms } => {
+                Ok(ends::open_jobs_after(&self.replica, offsets, results_ms).await)
+            }
+            _ => ends::await_settlement(&self.replica, offsets, Duration::from_millis(wait.settlement_ms.into())).await,
         }
     }
 

@@ -18,7 +18,6 @@ use roaring::RoaringTreemap;
 use tokio::time::sleep;
 
 use super::{
-    delivery::grants::expired,
     handle::QueueHandle,
     inspection::{describe::describe, ends},
     leases::claims::{claims, write_leased},
@@ -101,20 +100,26 @@ async fn store(
     }
 }
 
+pub(super) fn expired() -> wire::JobEnd {
+    wire::JobEnd { kind: JobEndKind::Expired.into(), reason: "it was not answered within its time to live".to_owned() }
+}
+
 /// Its reason is stored only if a restore has lost the answer.
 fn answered() -> wire::JobEnd {
     wire::JobEnd { kind: JobEndKind::Cancelled.into(), reason: "its answer was not restored".to_owned() }
 }
 
 fn refusal(question: &str, result: Option<ResultSummary>) -> Error {
-    let message = match result {
-        Some(result) if result.outcome() == Outcome::Succeeded => {
-            format!("the question {question} was already answered by {}", result.operator_id)
+    match result {
+        Some(result) if result.outcome() == Outcome::Succeeded => error(
+            ErrorKind::AlreadyExists,
+            format!("the question {question} was already answered by {}", result.operator_id),
+        ),
+        Some(result) => {
+            invalid("offset", format!("the question {question} has ended without an answer: {}", result.error))
         }
-        Some(result) => format!("the question {question} has ended without an answer: {}", result.error),
-        None => format!("the question {question} has ended, and its result is no longer retained"),
-    };
-    error(ErrorKind::AlreadyExists, message)
+        None => invalid("offset", format!("the question {question} has ended, and its result is no longer retained")),
+    }
 }
 
 /// Withdraws the questions whose answer was stored by a request that then failed, as in a failover. They would hold

@@ -10,6 +10,15 @@ use roaring::RoaringTreemap;
 
 use crate::Derived;
 
+/// How long a request for open jobs may wait. See [`wire::OpenJobsRequest`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct JobsWait {
+    /// Until one of them is settled.
+    pub settlement_ms: u32,
+    /// Otherwise: until all have a result.
+    pub results_ms: u32,
+}
+
 /// Reaches partitions that any node may lead.
 pub trait RoutingServices {
     /// `host:port` at which clients reach `node`, when it is known.
@@ -47,7 +56,6 @@ pub trait RoutingServices {
     ) -> BoxFuture<'static, Result<Derived, Error>>;
 
     /// Those of `offsets` whose jobs have not ended, in a partition that any node may lead. A deleted topic has none.
-    /// For `wait_ms`, see [`wire::OpenJobsRequest`].
     fn open_jobs(
         &self,
         tenant: String,
@@ -55,7 +63,7 @@ pub trait RoutingServices {
         topic_id: Bytes,
         partition: u32,
         offsets: &RoaringTreemap,
-        wait_ms: u32,
+        wait: JobsWait,
     ) -> BoxFuture<'static, Result<RoaringTreemap, Error>>;
 
     /// Searches a jobs partition, which any node may lead, for the unsettled jobs of keys that have left it.

@@ -161,14 +161,14 @@ impl RoutingServices for Shared {
         _topic_id: bytes::Bytes,
         _partition: u32,
         offsets: &roaring::RoaringTreemap,
-        wait_ms: u32,
+        wait: crate::JobsWait,
     ) -> BoxFuture<'static, Result<roaring::RoaringTreemap, Error>> {
         // During a restart, the topic has no replicas.
         let replicas = self.partitions.lock().unwrap().get(&topic).cloned().unwrap_or_default();
         let offsets = offsets.clone();
         Box::pin(async move {
             let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
-            leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.open_jobs(offsets, wait_ms).await
+            leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.open_jobs(offsets, wait).await
         })
     }
 

@@ -22,13 +22,15 @@ use tokio::{
 };
 
 use super::scheduler::Scheduler;
-use crate::{Follower, JobsPartition, Replica, Trail, log::records::read_record, pipelines::Ownership};
+use crate::{Follower, JobsPartition, JobsWait, Replica, Trail, log::records::read_record, pipelines::Ownership};
 
 /// The pause between two rounds of requests grows from the first to the second while no job ends.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The pause while all joins are suspended. The scheduler may move one to another offset without a notification.
 const PAUSE_IDLE: Duration = Duration::from_secs(30);
+/// While no more jobs are open, a round waits for their results instead of pausing, so that those wake their join.
+const AWAITED_COUNT_MAX: u64 = 256;
 /// The pause is also this many times as long as the round took, so that large joins take little of a node's time.
 const PAUSE_FACTOR: u32 = 8;
 /// Limits that pause per open job, because a slow round over few jobs has only waited for a leader.
@@ -133,6 +135,11 @@ impl Joins {
         self.lock().get(&offset).map(|join| (join.open_count(), join.job_count))
     }
 
+    /// The open jobs of the joins that are not suspended.
+    fn active_count(&self) -> u64 {
+        self.lock().values().filter(|join| !join.is_suspended()).map(Join::open_count).sum()
+    }
+
     /// Whether the join at `offset` was waiting for a question at the last check.
     pub(crate) fn awaits_answer(&self, offset: u64) -> bool {
         self.lock().get(&offset).is_some_and(Join::is_suspended)
@@ -176,7 +183,9 @@ pub(crate) async fn release_joins(replica: Arc<Replica>, joins: Arc<Joins>, sche
             }
             continue;
         }
-        let mut has_progress = ask(&replica, &joins).await || has_new;
+        let awaits_results = (has_new || pause == PAUSE_MIN) && joins.active_count() <= AWAITED_COUNT_MAX;
+        let results_ms = if awaits_results { PAUSE_MIN.as_millis() as u32 } else { 0 };
+        let mut has_progress = ask(&replica, &joins, JobsWait { results_ms, ..Default::default() }).await || has_new;
         while Box::pin(follow(&replica, &joins, &mut trails)).await {
             has_progress = true;
             if started_at.elapsed() >= FOLLOW_TIME {
@@ -191,6 +200,9 @@ pub(crate) async fn release_joins(replica: Arc<Replica>, joins: Arc<Joins>, sche
             scheduler.make_due(&ready).await;
         }
         pause = if has_progress || !ready.is_empty() { PAUSE_MIN } else { (pause + pause / 4).min(PAUSE_MAX) };
+        if awaits_results && pause == PAUSE_MIN && joins.lock().len() as u64 <= AWAITED_COUNT_MAX {
+            continue;
+        }
         let open_count: u64 = joins.lock().values().map(Join::open_count).sum();
         let waiting_count = replica.machine.lock().state.jobs().joins().len();
         let is_idle = joins.awaiting_answers().len() == waiting_count;
@@ -240,9 +252,9 @@ async fn load(replica: &Replica, joins: &Joins) -> bool {
 }
 
 /// Asks which of the joins' jobs have ended, and removes those. Returns whether there were any.
-async fn ask(replica: &Replica, joins: &Joins) -> bool {
+async fn ask(replica: &Replica, joins: &Joins, wait: JobsWait) -> bool {
     let open = union(joins.lock().values().filter(|join| !join.is_suspended()).map(|join| &join.open));
-    let requests = open.into_iter().map(|(source, jobs)| ended_among(replica, source, jobs));
+    let requests = open.into_iter().map(|(source, jobs)| ended_among(replica, source, jobs, wait));
     let answers: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENT_COUNT).collect().await;
     let mut ended = JobSet::new();
     let mut handed_over = JobSet::new();
@@ -271,13 +283,14 @@ async fn ended_among(
     replica: &Replica,
     source: JobsPartition,
     mut jobs: RoaringTreemap,
+    wait: JobsWait,
 ) -> Option<(JobsPartition, RoaringTreemap, u64)> {
     let mut ended = RoaringTreemap::new();
     while !jobs.is_empty() {
         let asked: RoaringTreemap = jobs.iter().take(REQUEST_JOB_COUNT_MAX).collect();
         jobs -= &asked;
         let JobsPartition { topic, topic_id, partition } = source.clone();
-        let answer = replica.services.open_jobs(replica.topic.tenant.clone(), topic, topic_id, partition, &asked, 0);
+        let answer = replica.services.open_jobs(replica.topic.tenant.clone(), topic, topic_id, partition, &asked, wait);
         let Ok(Ok(open)) = timeout(ANSWER_TIMEOUT, answer).await else { break };
         ended |= asked - open;
     }

@@ -7,7 +7,7 @@ use roaring::RoaringTreemap;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::joins::{JobSet, Joins, subtract};
-use crate::{JobsPartition, Replica};
+use crate::{JobsPartition, JobsWait, Replica};
 
 /// All polls end together after this time, and are replaced by one for each partition. That is also how long a
 /// leader that has stopped responding can delay a join.
@@ -57,9 +57,9 @@ async fn poll(
     deadline: Instant,
 ) -> (JobsPartition, RoaringTreemap, RoaringTreemap) {
     let JobsPartition { topic, topic_id, partition } = source.clone();
-    let wait_ms = (deadline.saturating_duration_since(Instant::now()) + RETRY_DELAY).as_millis() as u32;
-    let open =
-        replica.services.open_jobs(replica.topic.tenant.clone(), topic, topic_id, partition, &jobs, wait_ms).await;
+    let settlement_ms = (deadline.saturating_duration_since(Instant::now()) + RETRY_DELAY).as_millis() as u32;
+    let wait = JobsWait { settlement_ms, ..Default::default() };
+    let open = replica.services.open_jobs(replica.topic.tenant.clone(), topic, topic_id, partition, &jobs, wait).await;
     let ended = open.map(|open| &jobs - open).unwrap_or_default();
     if ended.is_empty() {
         sleep(RETRY_DELAY).await;

@@ -33,6 +33,8 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 /// A grant waits for open parents until its steps are this old, and only briefly if it has other jobs to deliver.
 const WAIT_MS_MAX: u64 = 1_000;
 const BRIEF_WAIT: Duration = Duration::from_millis(20);
+/// How long one check waits for the results of running parents, which are usually on their way.
+const RESULT_WAIT_MS: u32 = 10;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Parent {
@@ -136,8 +138,12 @@ async fn ask(replica: &Replica, mut parents: Vec<Parent>, deadline: Instant) -> 
     let mut answers = Vec::new();
     let mut search_from = 0;
     while let Some(at) = parents.first().map(|parent| parent.at.clone()) {
-        let request =
-            FindStepsRequest { steps: parents.iter().map(address).collect(), search_from, ..Default::default() };
+        let request = FindStepsRequest {
+            steps: parents.iter().map(address).collect(),
+            search_from,
+            wait_ms: RESULT_WAIT_MS,
+            ..Default::default()
+        };
         let answer = timeout_at(deadline, replica.services.find_steps(&replica.topic.tenant, &at, request)).await;
         let Ok(Ok(mut found)) = answer else { break };
         found.steps.resize_with(parents.len(), FoundStep::default);

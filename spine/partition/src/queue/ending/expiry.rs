@@ -14,6 +14,7 @@ use crate::{
         delivery::{grants::expired, job_batch::JobBatch},
         handle::QueueHandle,
         inspection::ends,
+        questions,
     },
     replica::Replica,
 };
@@ -47,7 +48,8 @@ pub(crate) async fn expire_jobs(replica: Arc<Replica>, queue: QueueHandle) {
         let is_latest = |job: &u64| replica.machine.lock().state.jobs().retry_of(*job).is_none();
         let due = times.take_due(second).iter().filter(is_latest).collect();
         let queue = &queue;
-        let expire = |job| async move { queue.end_job(job, expired()).await.err().map(|_| job) };
+        let end = if replica.topic.has_questions() { questions::expired } else { expired };
+        let expire = |job| async move { queue.end_job(job, end()).await.err().map(|_| job) };
         let attempts =
             stream::iter(ends::open_jobs(&replica, due).await).map(expire).buffer_unordered(CONCURRENT_COUNT);
         // These are running, and expire if their attempt fails.

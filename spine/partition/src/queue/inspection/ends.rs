@@ -27,6 +27,11 @@ const SETTLEMENT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Those of these jobs, by original offset, whose latest run is not known to have ended.
 pub(crate) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> RoaringTreemap {
+    open_jobs_after(replica, jobs, 0).await
+}
+
+/// Like [`open_jobs`], once all have a result or `wait_ms` have passed.
+pub(crate) async fn open_jobs_after(replica: &Replica, jobs: RoaringTreemap, wait_ms: u32) -> RoaringTreemap {
     let unsettled: Vec<(u64, u64)> = {
         let state = &replica.machine.lock().state;
         let runs = jobs.iter().map(|job| (job, state.jobs().latest_run(job)));
@@ -34,7 +39,7 @@ pub(crate) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> Roarin
             .map(|(job, run)| (job, state.jobs().current_offset(run)))
             .collect()
     };
-    let results = known_results(replica, unsettled.iter().map(|(_, offset)| *offset).collect()).await;
+    let results = results_after(replica, unsettled.iter().map(|(_, offset)| *offset).collect(), wait_ms).await;
     unsettled.into_iter().filter(|(_, offset)| !results.contains_key(offset)).map(|(job, _)| job).collect()
 }
 
@@ -86,8 +91,12 @@ pub(crate) async fn ended_jobs(replica: &Replica) -> Result<Offsets, Error> {
 
 /// The first results of the jobs at these current offsets, as far as they are found quickly.
 pub(crate) async fn known_results(replica: &Replica, jobs: Vec<u64>) -> BTreeMap<u64, ResultSummary> {
-    let found =
-        timeout(ANSWER_TIMEOUT, search(replica, jobs, None, 0)).await.ok().and_then(Result::ok).unwrap_or_default();
+    results_after(replica, jobs, 0).await
+}
+
+async fn results_after(replica: &Replica, jobs: Vec<u64>, wait_ms: u32) -> BTreeMap<u64, ResultSummary> {
+    let request = FindResultsRequest { jobs, wait_ms, ..Default::default() };
+    let found = timeout(ANSWER_TIMEOUT, search(replica, request)).await.ok().and_then(Result::ok).unwrap_or_default();
     found.results.into_iter().map(|result| (result.job, result)).collect()
 }
 
@@ -104,7 +113,8 @@ pub(crate) async fn newest_results(replica: &Replica, request: FindResultsReques
     let mut next = Some(0);
     found.contested.retain(|job| *job >= log_start);
     while let Some(from) = next {
-        let earliest = search(replica, found.contested.clone(), None, from).await?;
+        let earliest =
+            search(replica, FindResultsRequest { jobs: found.contested.clone(), from, ..Default::default() }).await?;
         for first in earliest.results {
             found.contested.retain(|job| *job != first.job);
             found.results.retain(|result| result.job != first.job || result.offset == first.offset);
@@ -118,7 +128,9 @@ pub(crate) async fn newest_results(replica: &Replica, request: FindResultsReques
 pub(crate) async fn result_of_group(replica: &Replica, group: &str, job: u64) -> Result<Option<ResultSummary>, Error> {
     let mut from = 0;
     loop {
-        let mut found = search(replica, vec![job], Some(group.to_owned()), from).await?;
+        let worker_group = Some(group.to_owned());
+        let mut found =
+            search(replica, FindResultsRequest { jobs: vec![job], worker_group, from, ..Default::default() }).await?;
         match (found.results.pop(), found.next) {
             (None, Some(next)) => from = next,
             (result, _) => return Ok(result),
@@ -130,7 +142,7 @@ pub(crate) async fn result_of_group(replica: &Replica, group: &str, job: u64) ->
 pub(crate) async fn has_result(replica: &Replica, job: u64) -> Result<bool, Error> {
     let mut next = (!replica.topic.results_topic.is_empty()).then_some(0);
     while let Some(from) = next {
-        let found = search(replica, vec![job], None, from).await?;
+        let found = search(replica, FindResultsRequest { jobs: vec![job], from, ..Default::default() }).await?;
         if !found.results.is_empty() {
             return Ok(true);
         }
@@ -147,17 +159,12 @@ pub(super) async fn results_of_steps(replica: &Replica, request: FindResultsRequ
     }
 }
 
-async fn search(
-    replica: &Replica,
-    jobs: Vec<u64>,
-    worker_group: Option<String>,
-    from: u64,
-) -> Result<FoundResults, Error> {
-    let Some(oldest) = jobs.iter().min() else { return Ok(FoundResults::default()) };
+/// Searches for the results of the request's jobs, from the time of the oldest.
+async fn search(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
+    let Some(oldest) = request.jobs.iter().min() else { return Ok(FoundResults::default()) };
     let written_ms = read_batch_containing(replica, *oldest).await?.header.time_ms;
     let since_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MS_MAX);
-    let timeout_ms = SEARCH_MS_MAX;
-    ask(replica, FindResultsRequest { jobs, worker_group, from, since_ms, timeout_ms, ..Default::default() }).await
+    ask(replica, FindResultsRequest { since_ms, timeout_ms: SEARCH_MS_MAX, ..request }).await
 }
 
 async fn ask(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {

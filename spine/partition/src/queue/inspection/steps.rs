@@ -90,6 +90,11 @@ pub(crate) async fn find_steps(
         let parent_topic = job.first.map(|run| run.parent_topic.clone()).unwrap_or_default();
         steps.push(FoundStep { step: Some(step), parent_topic, ..Default::default() });
     }
+    // The results partition does not know a moved job by its original offset.
+    let is_running = |found: &FoundStep| found.step.as_ref().is_some_and(|step| step.state() == JobState::Running);
+    if search.moved_jobs.is_empty() && steps.iter().all(is_running) {
+        search.wait_ms = request.wait_ms;
+    }
     if !search.jobs.is_empty() {
         add_results(replica, search, &mut steps).await?;
     }
