@@ -20,7 +20,7 @@ use crate::protobuf::to_json;
 
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
-const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Once the console stops, a submission responds within this time, even if the nodes do not.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -91,16 +91,14 @@ async fn until<T>(call: &Call, deadline: Instant, waiting: impl Future<Output = 
 }
 
 /// Waits until this step has ended. Returns its result if that arrives as part of the wait.
-pub(super) async fn wait(job: &JobHandle, topic: &wire::TopicDescription) -> Result<Option<Event>, Error> {
-    // The SDK would load a large result, of up to 1 GiB, into memory.
-    if !topic.queue.as_ref().is_some_and(|queue| queue.large_payloads)
-        && let Ok(JobOutcome::Result(result)) = job.step_result().await
-    {
+pub(super) async fn wait(job: &JobHandle) -> Result<Option<Event>, Error> {
+    if let Ok(JobOutcome::Result(result)) = job.stored_result().await {
         // The worker acknowledges the job after it has written the result.
         let is_settled = |job: wire::JobDescription| has_ended(&job) || is_done_for_a_group(&job);
         let settled = async {
+            let started_at = Instant::now();
             while job.describe().await.is_ok_and(|job| !is_settled(job)) {
-                sleep(SETTLE_POLL_INTERVAL).await;
+                sleep(SETTLE_POLL_INTERVAL.max(started_at.elapsed() / 4)).await;
             }
         };
         timeout(SETTLE_TIMEOUT, settled).await.ok();
@@ -135,7 +133,7 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>, follo
     let deadline = wait_time.map(|time| Instant::now() + time);
     let topic = call.client().describe_topic(job.location().0).await?;
     let mut found = match deadline {
-        Some(deadline) => until(call, deadline, wait(job, &topic)).await.unwrap_or(Ok(None))?,
+        Some(deadline) => until(call, deadline, wait(job)).await.unwrap_or(Ok(None))?,
         None => None,
     };
     let description = job.describe().await?;
@@ -213,7 +211,7 @@ async fn is_dropped(call: &Call, job: &EventPosition) -> bool {
 /// Adds the pipeline of a job that has handed over. If it `follows`, the job takes the last step's state and result.
 async fn add_pipeline(call: &Call, job: &JobHandle, document: &mut Value, deadline: Option<Instant>, follows: bool) {
     if let Some(deadline) = deadline.filter(|_| follows)
-        && let Some(waited) = until(call, deadline, pipelines::wait(call, job)).await
+        && let Some(waited) = until(call, deadline, pipelines::wait(job)).await
     {
         call.warnings.ok("its last step", waited);
     }

@@ -102,7 +102,7 @@ pub(super) async fn has_handed_over(job: &JobHandle) -> Result<bool, Error> {
 }
 
 /// Waits until the pipeline of `job` is no longer open.
-pub(super) async fn wait(call: &Call, job: &JobHandle) -> Result<(), Error> {
+pub(super) async fn wait(job: &JobHandle) -> Result<(), Error> {
     let mut step = job.clone();
     loop {
         let pipeline = step.pipeline().await?;
@@ -110,8 +110,7 @@ pub(super) async fn wait(call: &Call, job: &JobHandle) -> Result<(), Error> {
             return Ok(());
         };
         step = job.step(open);
-        let topic = call.client().describe_topic(&open.topic).await?;
-        jobs::wait(&step, &topic).await?;
+        jobs::wait(&step).await?;
     }
 }
 

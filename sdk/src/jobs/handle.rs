@@ -265,7 +265,10 @@ impl JobHandle {
     }
 
     /// Like [`JobHandle::step_result`], but a large payload stays a reference.
-    pub(super) async fn stored_result(&self) -> Result<JobOutcome, Error> {
+    ///
+    /// # Errors
+    /// Same as [`JobHandle::result`].
+    pub async fn stored_result(&self) -> Result<JobOutcome, Error> {
         // A client may hold a million of these futures, so each step that needs much memory is boxed.
         let waiting = match self.try_wait() {
             Some(wait) => ControlFlow::Continue(wait),
