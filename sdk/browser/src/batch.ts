@@ -29,6 +29,12 @@ const DATA = 1;
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
+const EMPTY = new Uint8Array();
+const HEX = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
+
+/** Random bytes for ids. One call for each id would cost more than encoding its event. */
+const randomness = new Uint8Array(256 * 16);
+let randomAt = randomness.length;
 
 /** An event to encode. */
 export interface NewRecord {
@@ -49,10 +55,10 @@ export interface ProducerStamp {
 }
 
 export function encodeRecord(record: NewRecord, payloadSizeMax = PAYLOAD_SIZE_MAX): Uint8Array {
-  const schema = encoder.encode(record.schema);
+  const schema = record.schema ? encoder.encode(record.schema) : EMPTY;
   const isTombstone = hasTombstoneForm({ headers: Object.fromEntries(record.headers), payload: record.payload });
   const stored = isTombstone ? record.headers.filter(([name]) => name !== TOMBSTONE_HEADER) : record.headers;
-  const extension = isTombstone ? RecordExtension.encode({ nullPayload: true }).finish() : new Uint8Array();
+  const extension = isTombstone ? RecordExtension.encode({ nullPayload: true }).finish() : EMPTY;
   const headers = stored.map(([name, value]) => [name, encoder.encode(name), encoder.encode(value)] as const);
   atMost("payload", record.payload.length, payloadSizeMax);
   atMost("key", record.key.length, KEY_SIZE_MAX);
@@ -104,11 +110,12 @@ export function tooLarge(field: string, size: number, limit: number): BusError {
 
 /** UUIDv7. */
 function newId(): Uint8Array {
-  const id = crypto.getRandomValues(new Uint8Array(16));
-  const now = Date.now();
-  const view = new DataView(id.buffer);
-  view.setUint32(0, Math.floor(now / 0x10000));
-  view.setUint16(4, now % 0x10000);
+  if (randomAt === randomness.length) {
+    crypto.getRandomValues(randomness);
+    randomAt = 0;
+  }
+  const id = randomness.slice(randomAt, (randomAt += 16));
+  for (let at = 5, time = Date.now(); at >= 0; at--, time = Math.floor(time / 256)) id[at] = time % 256;
   id[6] = (id[6] & 0x0f) | 0x70;
   id[8] = (id[8] & 0x3f) | 0x80;
   return id;
@@ -211,7 +218,7 @@ function decodeRecord(records: Uint8Array, start: number): [RecordFields, number
     if (at > end) throw cut();
     return records.subarray(at - size, at);
   };
-  const text = (size: number): string => decoder.decode(take(size));
+  const text = (size: number): string => (size > 0 ? decoder.decode(take(size)) : "");
   const schema = text(view.getUint16(start + 6, true));
   const key = text(view.getUint16(start + 8, true));
   const headers: [string, string][] = [];
@@ -243,7 +250,7 @@ function hasNullPayload(extension: Uint8Array): boolean {
 }
 
 export function hex(bytes: Uint8Array): string {
-  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return bytes.reduce((text, byte) => text + HEX[byte], "");
 }
 
 function causeOf(stamps: Stamps, index: number): Cause | undefined {

@@ -7,7 +7,7 @@ export type Payload = string | number | boolean | object | null;
 
 /** The bytes of a string or binary value; `undefined` for other values. @internal */
 export function bytesOf(value: unknown): Uint8Array | undefined {
-  if (typeof value === "string") return encoder.encode(value);
+  if (typeof value === "string") return value ? encoder.encode(value) : new Uint8Array();
   if (value instanceof ArrayBuffer) return new Uint8Array(value);
   if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
   return undefined;
