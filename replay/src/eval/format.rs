@@ -45,11 +45,11 @@ impl Header {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the fields job, steps and sha256")]
-struct StoredCase {
+struct StoredCase<Steps = Vec<StoredStep>> {
     job: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     expected: Option<Box<RawValue>>,
-    steps: Vec<StoredStep>,
+    steps: Steps,
     sha256: String,
 }
 
@@ -144,9 +144,10 @@ fn digest_of(steps: &[StoredStep]) -> Result<String, serde_json::Error> {
 
 /// One line, without its line ending.
 pub(super) fn encode(case: &Case) -> Result<String, serde_json::Error> {
-    let steps: Vec<_> = case.recorded.steps.iter().map(StoredStep::new).collect();
+    let steps = to_raw_value(&Vec::from_iter(case.recorded.steps.iter().map(StoredStep::new)))?;
+    let sha256 = crate::calls::sha256(steps.get().as_bytes());
     let expected = case.expected.as_ref().map(to_raw_value).transpose()?;
-    serde_json::to_string(&StoredCase { job: case.job.to_string(), expected, sha256: digest_of(&steps)?, steps })
+    serde_json::to_string(&StoredCase { job: case.job.to_string(), expected, sha256, steps })
 }
 
 pub(super) fn decode(line: &str, header: &Header) -> Result<Case, String> {
