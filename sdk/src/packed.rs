@@ -9,6 +9,7 @@
 
 mod arrays;
 mod element;
+mod text;
 
 use std::ops::Range;
 
@@ -174,7 +175,7 @@ impl Packed {
     #[must_use]
     pub fn to_json(&self, size_max: usize) -> Option<Vec<u8>> {
         let size_min = |(part, bytes): (&Part, &[u8])| match Element::named(&part.dtype) {
-            Some(element) => bytes.len() / element.size() * element.text_size_min(),
+            Some(element) => element.text_size_min(bytes),
             None => bytes.len() / 3 * 4,
         };
         if self.parts().map(size_min).sum::<usize>() > size_max {

@@ -627,6 +627,9 @@ class History:
     @staticmethod
     def steps(client: Client, topic: str, partition: int, jobs: list[int]) -> Pending[dict[int, _Fields]]:
         """The recorded steps of those of the jobs that have any. Large values are not loaded."""
+    @staticmethod
+    def json_text(payload: bytes, headers: dict[str, str]) -> str | None:
+        """The payload, if it is JSON that needs no conversion."""
     def next(self, follows: bool) -> Pending[dict[str, list[Any]] | None]:
         """The next columns. An input or result is JSON text, or an `Event` that still has to be converted."""
 

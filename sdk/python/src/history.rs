@@ -7,14 +7,18 @@
 mod pipelines;
 mod row;
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::Range,
+    sync::Arc,
+};
 
 use arqon_proto::{Batch, DecodeError, RecordRef, StampView, decode_stamps, limits, records};
 use arqon_sdk::{
     Error, Start,
     wire::{self, ErrorCode, JobState, frame::Body},
 };
-use pyo3::prelude::*;
+use pyo3::{prelude::*, types::PyString};
 use roaring::RoaringTreemap;
 use tokio::sync::Mutex;
 
@@ -47,6 +51,15 @@ impl History {
             let lists = client.list_steps((&topic, partition), &jobs.into_iter().collect(), true).await?;
             Ok(BTreeMap::from_iter(lists.into_iter().map(|(job, steps)| (job, StepList::from(steps)))))
         }))
+    }
+
+    #[staticmethod]
+    fn json_text<'py>(
+        py: Python<'py>,
+        payload: &[u8],
+        headers: HashMap<String, String>,
+    ) -> Option<Bound<'py, PyString>> {
+        row::json_text(payload, |name| headers.contains_key(name)).map(|text| PyString::new(py, text))
     }
 
     fn next(&self, follows: bool) -> PyResult<Pending> {

@@ -2,7 +2,10 @@
 
 use memchr::memmem;
 
-use super::{Element, Part};
+use super::{
+    Element, Part,
+    text::{skip, take_until},
+};
 
 const TAG: &[u8] = br#"{"$array":""#;
 
@@ -47,18 +50,6 @@ pub(super) fn extract(json: &[u8]) -> Option<(Vec<u8>, Vec<(Part, Vec<u8>)>)> {
     (!found.is_empty()).then(|| ([&text, &json[start..]].concat(), found))
 }
 
-fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
-    *rest = rest.strip_prefix(expected)?;
-    Some(())
-}
-
-/// Takes the text before the first of the bytes `ends`.
-fn take_until<'a>(rest: &mut &'a [u8], ends: [u8; 2]) -> Option<&'a str> {
-    let taken;
-    (taken, *rest) = rest.split_at(rest.iter().position(|byte| ends.contains(byte))?);
-    str::from_utf8(taken).ok()
-}
-
 /// Reads from the name of the type up to the data.
 fn read_layout(rest: &mut &[u8]) -> Option<(Element, Part)> {
     let dtype = take_until(rest, [b'"'; 2])?;
@@ -71,10 +62,13 @@ fn read_layout(rest: &mut &[u8]) -> Option<(Element, Part)> {
 }
 
 fn read(element: Element, shape: &[u64], rest: &mut &[u8], bytes: &mut Vec<u8>) -> Option<()> {
-    let Some((count, inner)) = shape.split_first() else { return element.read(take_until(rest, *b",]")?, bytes) };
+    let Some((count, inner)) = shape.split_first() else { return element.read(rest, bytes) };
     for index in 0..*count {
-        skip(rest, if index == 0 { b"[" } else { b"," })?;
-        read(element, inner, rest, bytes)?;
+        rest.split_off_first().filter(|byte| **byte == if index == 0 { b'[' } else { b',' })?;
+        match inner {
+            [] => element.read(rest, bytes)?,
+            _ => read(element, inner, rest, bytes)?,
+        }
     }
     skip(rest, b"]")
 }

@@ -4,9 +4,13 @@ use std::io::Write;
 
 use half::f16;
 
+use super::text::{skip, take_digits, take_until};
+
 const NAN: &str = r#"{"$float":"NaN"}"#;
 const INFINITY: &str = r#"{"$float":"Infinity"}"#;
 const NEGATIVE_INFINITY: &str = r#"{"$float":"-Infinity"}"#;
+/// This many long floats exceed a record.
+const FLOAT_COUNT_MAX: usize = 1 << 17;
 
 /// The type of an array's elements, with their size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,67 +52,90 @@ impl Element {
         }
     }
 
-    pub(super) fn text_size_min(self) -> usize {
+    /// A lower bound on the JSON of these elements with their commas, which costs far less than writing it.
+    pub(super) fn text_size_min(self, bytes: &[u8]) -> usize {
+        let count = bytes.len() / self.size();
         match self {
-            Self::Bool => "true,".len(),
-            Self::Signed(_) | Self::Unsigned(_) => "0,".len(),
-            Self::Float(_) => "0.0,".len(),
+            Self::Bool => count * "true,".len(),
+            Self::Signed(_) | Self::Unsigned(_) => count * "0,".len(),
+            Self::Float(size) => {
+                let values = bytes.chunks_exact(size).take(FLOAT_COUNT_MAX).map(|value| float_of(bits_in(value), size));
+                count * "0.0,".len() + values.filter(|value| has_ten_decimals(*value)).count() * 9
+            }
         }
     }
 
     #[inline]
     pub(super) fn write(self, bytes: &[u8], json: &mut Vec<u8>) {
-        let bits = bytes.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
         match self {
-            Self::Bool => json.extend_from_slice(if bits == 0 { b"false" } else { b"true" }),
-            Self::Unsigned(_) => json.extend_from_slice(itoa::Buffer::new().format(bits).as_bytes()),
+            Self::Bool => json.extend_from_slice(if bytes == [0] { b"false" } else { b"true" }),
+            Self::Unsigned(1) => write_byte(bytes[0], json),
+            Self::Unsigned(_) => json.extend_from_slice(itoa::Buffer::new().format(bits_in(bytes)).as_bytes()),
             Self::Signed(size) => {
                 let unused = 64 - 8 * size;
-                json.extend_from_slice(itoa::Buffer::new().format((bits << unused).cast_signed() >> unused).as_bytes());
+                let value = (bits_in(bytes) << unused).cast_signed() >> unused;
+                json.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
             }
-            Self::Float(size) => write_float(float_of(bits, size), json),
+            Self::Float(size) => write_float(float_of(bits_in(bytes), size), json),
         }
     }
 
-    /// Appends the bytes of a JSON value. `None` if this type cannot hold it exactly.
+    /// Takes a JSON value from `rest`, and appends its bytes. `None` if this type cannot hold it exactly.
     #[inline]
-    pub(super) fn read(self, json: &str, bytes: &mut Vec<u8>) -> Option<()> {
+    pub(super) fn read(self, rest: &mut &[u8], bytes: &mut Vec<u8>) -> Option<()> {
         let unused = 64 - 8 * self.size();
         let bits = match self {
-            Self::Bool => u64::from(json.parse::<bool>().ok()?),
-            Self::Unsigned(_) => {
-                number(json)?.parse().ok().filter(|value: &u64| value << unused >> unused == *value)?
-            }
+            Self::Bool => u64::from(take_until(rest, *b",]")?.parse::<bool>().ok()?),
+            Self::Unsigned(_) => take_digits(rest).filter(|value| value << unused >> unused == *value)?,
             Self::Signed(_) => {
-                number(json)?.parse().ok().filter(|value: &i64| value << unused >> unused == *value)?.cast_unsigned()
-            }
-            Self::Float(size) => {
-                let value = match json {
-                    NAN => f64::NAN,
-                    INFINITY => f64::INFINITY,
-                    NEGATIVE_INFINITY => f64::NEG_INFINITY,
-                    _ => number(json)
-                        .filter(|_| json.contains(['.', 'e']))?
-                        .parse()
-                        .ok()
-                        .filter(|it: &f64| it.is_finite())?,
+                let value = match skip(rest, b"-") {
+                    Some(()) => 0_i64.checked_sub_unsigned(take_digits(rest)?)?,
+                    None => take_digits(rest)?.try_into().ok()?,
                 };
-                Some(bits_of(value, size))
-                    .filter(|bits| value.is_nan() || float_of(*bits, size).to_bits() == value.to_bits())?
+                (value << unused >> unused == value).then_some(value.cast_unsigned())?
             }
+            Self::Float(size) => read_float(take_until(rest, *b",]")?, size)?,
         };
-        bytes.extend_from_slice(&bits.to_le_bytes()[..self.size()]);
+        // A copy of a fixed size needs no call.
+        bytes.extend_from_slice(&bits.to_le_bytes());
+        bytes.truncate(bytes.len() - unused / 8);
         Some(())
     }
 }
 
-/// Rust's parsers also accept a plus sign, leading zeros and a leading point.
-fn number(json: &str) -> Option<&str> {
-    match json.strip_prefix('-').unwrap_or(json).as_bytes() {
-        [b'0', b'0'..=b'9', ..] => None,
-        [b'0'..=b'9', ..] => Some(json),
-        _ => None,
-    }
+fn bits_in(bytes: &[u8]) -> u64 {
+    bytes.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+}
+
+/// Writes a pixel without a branch on its length, which noise makes unpredictable.
+#[inline]
+fn write_byte(value: u8, json: &mut Vec<u8>) {
+    let zero_count = usize::from(value < 100) + usize::from(value < 10);
+    let digits = u32::from_le_bytes([b'0' + value / 100, b'0' + value / 10 % 10, b'0' + value % 10, 0]);
+    json.extend_from_slice(&(digits >> (8 * zero_count)).to_le_bytes());
+    json.truncate(json.len() - 1 - zero_count);
+}
+
+/// If so, its text has at least ten decimals. Rounding to nine is exact in this range, which has no exponents.
+fn has_ten_decimals(value: f64) -> bool {
+    let value = value.abs();
+    (1e-4..1e5).contains(&value) && (value * 1e9 + 0.5) as i64 as f64 / 1e9 != value
+}
+
+/// The bits of a float of `size` bytes.
+fn read_float(json: &str, size: usize) -> Option<u64> {
+    let value = match json {
+        NAN => f64::NAN,
+        INFINITY => f64::INFINITY,
+        NEGATIVE_INFINITY => f64::NEG_INFINITY,
+        _ => {
+            // Rust's parser also accepts a plus sign, leading zeros and a leading point.
+            let mut rest = json.strip_prefix('-').unwrap_or(json).as_bytes();
+            take_digits(&mut rest).filter(|_| matches!(rest, [b'.' | b'e', ..]))?;
+            json.parse().ok().filter(|value: &f64| value.is_finite())?
+        }
+    };
+    Some(bits_of(value, size)).filter(|bits| value.is_nan() || float_of(*bits, size).to_bits() == value.to_bits())
 }
 
 fn float_of(bits: u64, size: usize) -> f64 {
@@ -164,6 +191,43 @@ mod tests {
             let mut json = Vec::new();
             write_float(text.parse().unwrap(), &mut json);
             assert_eq!(json, text.as_bytes());
+        }
+    }
+
+    #[test]
+    fn the_lower_bound_of_a_float_is_close_for_noise_and_never_too_high() {
+        let sizes = |value: f64| {
+            let mut json = Vec::new();
+            write_float(value, &mut json);
+            (Element::Float(8).text_size_min(&value.to_le_bytes()), json.len() + 1)
+        };
+        assert_eq!(sizes(f64::from(0.1_f32)), (13, 20));
+        for digits in (1..2_000_000_u64).step_by(997).flat_map(|n| [n, n * n, n * n * 1_009]) {
+            for exponent in -20..5 {
+                let (bound, size) = sizes(format!("{digits}e{exponent}").parse().unwrap());
+                assert!(bound <= size, "{digits}e{exponent}");
+            }
+        }
+    }
+
+    #[test]
+    fn integers_round_trip_up_to_the_limits_of_their_type() {
+        let round_trip = |element: Element, text: &str| {
+            let (mut bytes, mut json) = (Vec::new(), Vec::new());
+            element.read(&mut text.as_bytes(), &mut bytes)?;
+            element.write(&bytes, &mut json);
+            String::from_utf8(json).ok()
+        };
+        for size in [1, 2, 4, 8] {
+            let count = 1_i128 << (8 * size);
+            for (element, range) in
+                [(Element::Unsigned(size), 0..count), (Element::Signed(size), -count / 2..count / 2)]
+            {
+                for value in (-300..300).chain([range.start - 1, range.start, range.end - 1, range.end]) {
+                    let text = value.to_string();
+                    assert_eq!(round_trip(element, &text), range.contains(&value).then_some(text), "{element:?}");
+                }
+            }
         }
     }
 }

@@ -139,6 +139,8 @@ class History:
                 raise
             return json.dumps({"$unreadable": str(problem)})
         try:
+            if (text := _core.History.json_text(event.payload, event.headers)) is not None:
+                return text
             value = codec.value_of(event)
             return codec.dumps(_by_field(value) if arrays.is_array(value) else value, form="exact").decode()
         except Exception:  # noqa: BLE001 - numpy, pandas and pyarrow each have their own errors

@@ -19,13 +19,18 @@ enum Payload {
     Other(Box<arqon_sdk::Event>),
 }
 
+/// The payload, if it is JSON that needs no conversion.
+pub(super) fn json_text(payload: &[u8], has_header: impl Fn(&str) -> bool) -> Option<&str> {
+    str::from_utf8(payload).ok().filter(|text| {
+        !has_header(DTYPE_HEADER)
+            && (text.starts_with('{') || !has_header(CONTENT_HEADER))
+            && serde_json::from_str::<IgnoredAny>(text).is_ok()
+    })
+}
+
 impl Payload {
     fn new(Stored { log, offset, record, .. }: &Stored<'_>) -> Self {
-        if let Ok(text) = str::from_utf8(record.payload)
-            && record.header(DTYPE_HEADER).is_none()
-            && (text.starts_with('{') || record.header(CONTENT_HEADER).is_none())
-            && serde_json::from_str::<IgnoredAny>(text).is_ok()
-        {
+        if let Some(text) = json_text(record.payload, |name| record.header(name).is_some()) {
             return Self::Json(text.to_owned());
         }
         Self::Other(Box::new(arqon_sdk::Event {

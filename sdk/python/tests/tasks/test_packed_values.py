@@ -174,3 +174,15 @@ def test_python_makes_no_object_of_an_element(app):
         assert tracemalloc.get_traced_memory()[1] < 1.5 * image.nbytes
     finally:
         tracemalloc.stop()
+
+
+def test_a_history_has_the_json_without_parsing_it(app, bus, monkeypatch):
+    @app.task
+    def total(image: np.ndarray) -> int:
+        return int(image.sum())
+
+    app.start()
+    total.submit(FRAME).result(TIMEOUT)
+    monkeypatch.delattr(codec, "value_of")
+    [batch] = bus.history(total.topic)
+    assert batch["input"].to_pylist() == [codec.exact_json({"image": FRAME}).decode()]

@@ -222,3 +222,17 @@ def test_a_map_with_an_item_past_a_limit_submits_nothing(app, bus, local_bus, na
     with pytest.raises(Invalid, match=r"item 2: payload has \d+ bytes.*; nothing was submitted"):
         size.map(iter(["a", "b", "c" * (2 << 20), "d"]), name=name)
     assert list(bus.list_jobs(size.topic)) == []
+
+
+def test_calls_from_asyncio_need_no_thread_once_their_queue_is_open(app, monkeypatch):
+    @app.task
+    def double(x: int) -> int:
+        return 2 * x
+
+    async def main():
+        return await asyncio.gather(*await asyncio.gather(*map(double.submit_async, range(50))))
+
+    app.start()
+    double.submit(0)
+    monkeypatch.delattr(asyncio, "to_thread")
+    assert asyncio.run(main()) == list(range(0, 100, 2))

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from arqonbus import BusClient, Call, JobFailed, NoResult, NotFound, Retry, current_job, new_event
+from arqonbus import App, BusClient, Call, Invalid, JobFailed, NoResult, NotFound, Retry, current_job, new_event
 
 
 def tree(local_bus, reference, *options):
