@@ -84,7 +84,9 @@ pub use self::{
     queue::{Clearance, HeldLeases, PollKind, WorkReply, job_of},
     queue::{JobQuery, Operator, Receipt},
     replay::Replays,
-    services::{ClockServices, JobsPartition, JobsWait, MetadataServices, PolicyServices, RoutingServices, Services, StepSource},
+    services::{
+        ClockServices, JobsPartition, JobsWait, MetadataServices, PolicyServices, RoutingServices, Services, StepSource,
+    },
     settings::{EdgeSettings, Edges, PartitionSpec},
 };
 pub use jobs::step_values::StepValues;
