@@ -104,7 +104,8 @@ class Question(Task[P, R, NoReturn], Generic[P, R]):
 
     def _call(self, arguments: Arguments) -> Call[R]:
         """With the defaults, which no worker would add."""
-        return super()._call(arguments | {name: it for name, it in self._signature.defaults.items() if name not in arguments})
+        defaults = {name: it for name, it in self._signature.defaults.items() if name not in arguments}
+        return super()._call(arguments | defaults)
 
     def _handle(self, job: JobHandle) -> QuestionHandle[R]:
         return QuestionHandle(self, job)
