@@ -95,6 +95,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             task: _,
             growth: _,
             restore_hold: _,
+            has_policy: _,
             schemas,
         } = topic;
         let config = wire::TopicConfig {

@@ -49,7 +49,7 @@ pub(crate) fn unpacked(mut event: NewEvent) -> Result<NewEvent, Error> {
 mod with_artifacts {
     use std::sync::Arc;
 
-    use arqon_proto::{ARTIFACTS_HEADER, Feature, LARGE_PAYLOAD_HEADER, named_artifacts};
+    use arqon_proto::{ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER, named_artifacts};
     use ring::digest::{SHA256, digest};
 
     use crate::{
@@ -65,10 +65,10 @@ mod with_artifacts {
     pub(crate) async fn store(session: Session, topic: Arc<str>, mut job: NewEvent) -> Result<NewEvent, Error> {
         check_large_size(job.payload.len() as u64)?;
         let artifacts = ArtifactTopic::open(&session, &topic).await?;
-        // Clients of an earlier release may still be running.
-        if artifacts.format < Feature::PackedJson.format() {
+        if !artifacts.takes_packed {
             job = super::unpacked(job)?;
-        } else if job.packed_payload().is_none() && Packed::has_magic(&job.payload) {
+        }
+        if job.packed_payload().is_none() && Packed::has_magic(&job.payload) {
             job.payload = Packed::new(job.payload, Vec::new(), |_, _| Ok::<_, Error>(()))?.encoded().clone();
         }
         job.headers.retain(|(name, _)| name != PACKED_HEADER);

@@ -1742,6 +1742,8 @@ pub struct TopicDescription {
     pub task: ::core::option::Option<QueueTask>,
     #[prost(string, tag = "71")]
     pub answer_schema: ::prost::alloc::string::String,
+    #[prost(bool, tag = "72")]
+    pub has_policy: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueVersions {

@@ -1,6 +1,6 @@
 //! The topic that stores the artifacts of a queue: finds or creates it, and looks up artifacts by digest.
 
-use arqon_proto::{Batch, TopicClass, artifacts_topic_of, digest_text, partition_of, wire};
+use arqon_proto::{Batch, Feature, TopicClass, artifacts_topic_of, digest_text, partition_of, wire};
 use bytes::BytesMut;
 use wire::{ErrorCode, frame::Body};
 
@@ -19,8 +19,8 @@ pub(crate) struct ArtifactTopic {
     pub(super) partition_count: u32,
     /// The size limit of a partition in bytes; 0 means unlimited.
     pub(super) size_max: u64,
-    /// That of the cluster.
-    pub(crate) format: u32,
+    /// Not while clients of an earlier release may be running, or a policy must read the numbers.
+    pub(crate) takes_packed: bool,
 }
 
 impl ArtifactTopic {
@@ -30,7 +30,7 @@ impl ArtifactTopic {
             topic: description.topic.clone(),
             partition_count: description.partitions.len() as u32,
             size_max: description.retention_bytes,
-            format: description.format,
+            takes_packed: description.format >= Feature::PackedJson.format() && !description.has_policy,
         }
     }
 

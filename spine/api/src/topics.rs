@@ -392,6 +392,8 @@ impl TopicApi {
             answer_schema: config.answer_schema.clone(),
             growth: topic.growth_description().map(Box::new),
             restore_hold: topic.restore_hold,
+            has_policy: !config.artifacts_of.is_empty()
+                && published.state.policies_for(&config.tenant, &config.name).is_some(),
         }
     }
 
