@@ -30,12 +30,14 @@ const INLINE_SIZE_MAX: u64 = 8 << 20;
 /// A packed payload has at most this many times the size of its JSON: eight bytes for `0,`.
 const PACKED_RATIO_MAX: u64 = 4;
 
-/// One for each packed payload that is being downloaded, because its JSON is in memory.
-static DOWNLOAD_PERMITS: Semaphore = Semaphore::const_new(2);
+/// One for each packed payload that is being expanded.
+static EXPANSION_PERMITS: Semaphore = Semaphore::const_new(2);
+/// One for each MiB of JSON that clients have yet to read.
+static DOWNLOAD_PERMITS: Semaphore = Semaphore::const_new(2 << 10);
 
 struct Unpacked {
     json: Bytes,
-    _permit: Option<SemaphorePermit<'static>>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl AsRef<[u8]> for Unpacked {
@@ -215,10 +217,13 @@ pub(super) async fn payload(call: Call) -> Result<Reply, Error> {
 
 /// The JSON of a packed payload. It holds a permit until it is dropped.
 async fn unpack(call: &Call, event: &Event) -> Result<Bytes, Error> {
-    let permit = DOWNLOAD_PERMITS.acquire().await.ok();
+    let _expanding = EXPANSION_PERMITS.acquire().await;
     let json = payload_within(call.client(), event, LARGE_PAYLOAD_SIZE_MAX).await?.ok_or_else(|| {
         let problem = format!("the payload has more than {LARGE_PAYLOAD_SIZE_MAX} bytes as JSON; read it with Python");
         Error::with_code("FAILED", problem)
+    })?;
+    let permit = DOWNLOAD_PERMITS.try_acquire_many(json.len().div_ceil(1 << 20) as u32).map_err(|_| {
+        Error::with_code("RATE_LIMIT_EXCEEDED", "other downloads of packed payloads hold 2 GiB of memory; retry later")
     })?;
     Ok(Bytes::from_owner(Unpacked { json, _permit: permit }))
 }
