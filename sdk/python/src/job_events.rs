@@ -17,6 +17,7 @@ pub struct JobEvents(ProcessLocal<Arc<Mutex<arqon_sdk::JobEvents>>>);
 
 /// What an event has besides its kind.
 #[derive(IntoPyObject)]
+#[expect(clippy::large_enum_variant, reason = "it is converted at once")]
 enum Content {
     Report((String, Option<Progress>, u32)),
     Item(Vec<u8>),

@@ -1,6 +1,6 @@
 //! The contents of results: their defaults, and the result of a failed job. No I/O.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io::Write};
 
 use arqon_proto::{
     EventType, Outcome,
@@ -36,7 +36,7 @@ pub fn job_id(job: &Event) -> String {
 pub fn given_job_id(job: &Event) -> Option<String> {
     // Handlers use the id in file names, and generated ids contain slashes.
     let submitted = || job.job_id().filter(|id| !id.is_empty() && !is_generated(id));
-    let outline = job.packed_payload().and_then(|packed| packed.text_with(|_, text| Some(text.push(b'0'))));
+    let outline = job.packed_payload().and_then(|packed| packed.text_with(|_, text| text.write_all(b"0").ok()));
     id_in(outline.as_deref().unwrap_or(&job.payload))
         .map(str::to_owned)
         .or_else(|| submitted().map(|id| Value::from(id).to_string()))

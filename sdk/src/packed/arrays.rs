@@ -7,6 +7,8 @@ use super::{
     text::{skip, take_until},
 };
 
+type PartWithBytes = (Part, Vec<u8>);
+
 const TAG: &[u8] = br#"{"$array":""#;
 
 /// Appends an array that has at least one element. `None` if `json` has grown beyond `size_max`.
@@ -31,7 +33,7 @@ pub(super) fn write(element: Element, shape: &[u64], bytes: &[u8], size_max: usi
 }
 
 /// The text without the data of its arrays, and those as parts with their bytes. `None` if it has none.
-pub(super) fn extract(json: &[u8]) -> Option<(Vec<u8>, Vec<(Part, Vec<u8>)>)> {
+pub(super) fn extract(json: &[u8]) -> Option<(Vec<u8>, Vec<PartWithBytes>)> {
     let mut text = Vec::new();
     let mut found = Vec::new();
     let mut start = 0;

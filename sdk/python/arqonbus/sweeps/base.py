@@ -10,7 +10,6 @@ from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from .. import _core
@@ -24,7 +23,7 @@ from ..runtime.connection import CLOSE_SECONDS, Connection, exit_hooks, logger
 from ..runtime.context import current
 from ..runtime.process import guard_exit
 from ..runtime.waiting import run_blocking
-from ..values import codec, tables
+from ..values import codec, packing, tables
 from ..values.event import JobOptions, new_event
 from . import reruns
 from .point import SweepPoint
@@ -267,13 +266,15 @@ class SweepBase(ABC):
     def _event(self, job: SweepJob, options: JobOptions) -> _core.NewEvent:
         return new_event(cast(Parameters, job.payload), **options)
 
+    def _content(self, job: SweepJob) -> packing.Content:
+        return self._event(job, {}).payload
+
     def _is_ordered(self, job: SweepJob) -> bool:
         return bool(self._options.get("in_order"))
 
     def _job_id(self, name: str, job: SweepJob) -> str:
         """Returns an id that is stable across sweeps with this name. Repeated parameter sets get distinct ids."""
-        text = json.dumps(json.loads(self._event(job, {}).payload), sort_keys=True)
-        digest = sha256(text.encode()).hexdigest()[:32]
+        digest = packing.sorted_digest(self._content(job))[:32]
         self._occurrences[digest] += 1
         return f"{name}/{digest}/{self._occurrences[digest]}"
 

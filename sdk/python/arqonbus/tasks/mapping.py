@@ -19,7 +19,7 @@ from ..runtime.waiting import run_blocking
 from ..sweeps.base import ANY_VERSION, CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob, named, of_item
 from ..sweeps.point import SweepPoint
 from ..sweeps.sweep import Sweep
-from ..values import tables
+from ..values import packing, tables
 from ..values.event import JobOptions, new_event
 from .calls import Call, Origin
 
@@ -62,6 +62,9 @@ class EagerSweep(Sweep):
             return _core.NewEvent(call.payload, headers=headers)
         headers = {**own.get("headers", {}), **options.get("headers", {}), **headers}
         return new_event(call.payload, **own | options | {"headers": headers})
+
+    def _content(self, job: SweepJob) -> packing.Content:
+        return self.calls[job.number].payload
 
     def _is_ordered(self, job: SweepJob) -> bool:
         return bool(self.calls[job.number].task._job_options.get("in_order"))

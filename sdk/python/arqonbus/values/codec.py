@@ -253,6 +253,10 @@ def _simplified(form: Form, value: Any) -> Any:
         array = arrays.from_tensor(value)
         if array.dtype.names or hasattr(array, "mask"):
             raise TypeError("the array is structured or masked; pass a DataFrame or plain arrays")
+        if isinstance(array, class_of("numpy", "matrix")):
+            raise TypeError("a matrix would arrive as an array, whose `*` differs; pass numpy.asarray(...)")
+        if array.dtype.char in "gG":
+            raise TypeError(f"{array.dtype} has no exact form in JSON; convert it to float64")
         if hasattr(array.dtype, "na_object"):
             raise TypeError("the array is of a StringDType with missing values; pass a list or a Series")
         # numpy cannot parse the name of `StringDType`, only its code.
@@ -288,7 +292,8 @@ def _table(table: Any, is_tagged: bool) -> Any:
             parts: list[Any] = []
             if tables.is_equal(table, loads(dumps(tagged := encode(table), form="exact", parts=parts), parts)):
                 return tagged
-    raise TypeError(f"this {type(table).__name__} would change; install pyarrow, and give each column a single type")
+    advice = "install pyarrow, and give each column its own name and a single type"
+    raise TypeError(f"this {type(table).__name__} would change; {advice}")
 
 
 _idle_encoders: dict[Form, list[Any]] = {form: [] for form in get_args(Form)}

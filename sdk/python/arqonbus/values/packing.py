@@ -6,10 +6,13 @@ Those see a text in which `{MARKER: INDEX}` takes the place of each such *part*.
 from __future__ import annotations
 
 import importlib
+import json
 import os
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any
 
 from .. import _core
@@ -19,6 +22,8 @@ Content = bytes | _core.Packed
 
 MARKER = f"$part-{os.urandom(12).hex()}"
 """Random, so that no value has it as a key."""
+FIRST_PART = f'{{"{MARKER}":0}}'.encode()
+SPACED_PART = re.compile(rb'\{"%b": (\d+)\}' % re.escape(MARKER.encode()))
 ELEMENT_COUNT_MIN = 32
 SIZE_MIN = 1 << 10
 """Of `bytes` that are a part, and of a text that is searched for arrays."""
@@ -69,3 +74,16 @@ def copies(parts: Sequence[Any]) -> list[Any]:
 
 def json_of(payload: Content) -> bytes:
     return payload if isinstance(payload, bytes) else payload.json()
+
+
+def sorted_digest(payload: Content) -> str:
+    """The SHA-256 of what `json.dumps` writes for the parsed payload, with sorted keys."""
+    text, parts = split(payload)
+    text = json.dumps(json.loads(text), sort_keys=True).encode()
+    digest = sha256()
+    for position, piece in enumerate(SPACED_PART.split(text) if parts else [text]):
+        if position % 2:
+            # A part has no text with a comma or a colon.
+            piece = json_of(join(FIRST_PART, [parts[int(piece)]])).replace(b",", b", ").replace(b":", b": ")
+        digest.update(piece)
+    return digest.hexdigest()

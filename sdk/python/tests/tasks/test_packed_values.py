@@ -1,9 +1,12 @@
 """Arrays, bytes and tables travel as their bytes, and read as the same JSON as before."""
 
+import base64
+import hashlib
 import json
 import pickle
 import tracemalloc
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -14,9 +17,10 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 from pydantic import BaseModel, ConfigDict, field_validator
 
-from arqonbus import Call, Invalid, _core
+from arqonbus import BusError, Call, Invalid, _core
 from arqonbus.values import codec, packing
 
+MASK = Path(__file__).parents[4] / "shield/overseer/tests/policies/mask.wasm"
 TIMEOUT = 60
 RANDOM = np.random.default_rng(1)
 FRAME = RANDOM.integers(0, 256, (480, 640, 3), np.uint8)
@@ -186,3 +190,26 @@ def test_a_history_has_the_json_without_parsing_it(app, bus, monkeypatch):
     monkeypatch.delattr(codec, "value_of")
     [batch] = bus.history(total.topic)
     assert batch["input"].to_pylist() == [codec.exact_json({"image": FRAME}).decode()]
+
+
+@pytest.mark.parametrize("count", [3, 200, 200_000])
+def test_the_id_of_a_named_maps_job_is_the_digest_of_its_sorted_json(app, count):
+    @app.task
+    def take(z: Any, a: Any):
+        pass
+
+    numbers = np.append(RANDOM.standard_normal(count) * 1e-5, [np.nan, -np.inf]).reshape(-1, 1)
+    payload = take.call({"é": numbers, "b": RANDOM.bytes(count), "a,": "x:y"}, FRAME[:1, :count]).payload
+    text = json.dumps(json.loads(packing.json_of(payload)), sort_keys=True)
+    assert packing.sorted_digest(payload) == hashlib.sha256(text.encode()).hexdigest()
+
+
+def test_a_policy_on_the_artifacts_topic_reads_the_json(app, local_bus):
+    @app.task
+    def scan(document: bytes):
+        pass
+
+    local_bus.run("overseer", "add", MASK, "--name", "mask-chunks")
+    local_bus.run("overseer", "bind", "mask-chunks", f"{scan.name}.artifacts")
+    with pytest.raises(BusError, match="documents are not drawn here"):
+        scan.submit(base64.b64decode("passport") * 200_000)

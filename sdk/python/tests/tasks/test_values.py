@@ -178,6 +178,8 @@ class LargerBox(Box):
         (SecretStr, SecretStr("a"), "x"),
         (NDArray[np.int8], np.array([300]), "x"),
         (np.ndarray, np.ma.array([1.0], mask=[1]), "x"),
+        (Any, np.eye(2).view(np.matrix), "x"),
+        (np.ndarray, np.ones(2, np.longdouble), "x"),
         (pd.DataFrame, pd.DataFrame({"a": [Decimal(1), "b"]}), "x"),
     ],
 )
