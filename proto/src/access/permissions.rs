@@ -463,7 +463,7 @@ mod tests {
     #[test]
     fn every_request_of_a_frame_is_in_the_table() {
         let bodies = bodies();
-        assert_eq!(bodies.len(), 72);
+        assert_eq!(bodies.len(), 74);
         for (message, number) in bodies {
             // An empty message in the field of that number.
             let tag = (u32::from(number) << 3) | 2;
