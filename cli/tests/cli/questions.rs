@@ -27,7 +27,9 @@ pub fn ask(cluster: &Cluster) {
 
 /// Checks that the questions of [`ask`] are as it has left them, and answers the open ones.
 pub fn answer_the_rest(cluster: &Cluster) {
-    assert!(printed(cluster, "job answer ask.jobs/0/0 false", 1).contains("ALREADY_EXISTS"));
+    // The backup of a queue has no results, so it does not know who has answered.
+    let refusal = printed(cluster, "job answer ask.jobs/0/0 false", 1);
+    assert!(refusal.contains("was already answered") || refusal.contains("has ended"), "{refusal}");
     assert!(printed(cluster, "job answer ask.jobs/0/1 7", 1).contains("does not fit"));
     let is_held = |text_of_hold| text(cluster, "topic describe ask.jobs", "").contains(text_of_hold);
     eventually("only the open ones hold retention", TIMEOUT, || is_held("questions: 2 events from offset 1"));
