@@ -145,7 +145,7 @@ def test_a_task_that_waits_for_capacity_does_not_blame_the_connection(app, caplo
     app.start(behind.name)
     monkeypatch.setattr(release, "REPORT_TIMEOUT", -1.0)
     _, queue = app._running[behind]
-    assert release.Settings(behind, queue).update()
+    assert release.Settings(behind, queue, is_first=True).update()
     released.set()
     assert "check the connection" not in caplog.text
 
