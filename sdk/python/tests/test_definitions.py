@@ -116,7 +116,8 @@ def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: An
         "partitioner": ("partitioner", "xxh3", "xxh3"),
     }
     of_events = {"keep_key_order", "compaction", "message_size_max"}
-    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | of_events
+    # `App.question` sets the answer's schema.
+    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | of_events | {"answer_schema"}
     assert call("create_topic", name.replace(".jobs", ".large"), max_message_size=2 << 20).max_message_size == 2 << 20
     times = {"compaction_delay": 60, "compaction_lag": 2, "tombstone_retention": 3}
     table = call("create_topic", name.replace(".jobs", ".table"), compact=True, **times)
