@@ -350,10 +350,14 @@ def test_a_job_id_is_compared_before_a_shield_redacts_its_payload(
     local_bus: LocalBus, bus: BusClient, jobs: str
 ) -> None:
     local_bus.run("overseer", "add", Path(__file__).parents[3] / "shield/overseer/tests/policies/prompts.wasm")
-    local_bus.run("overseer", "bind", "prompts", jobs)
+    other = bus.create_topic(jobs.replace(".jobs", ".prompts")).name
+    for topic in jobs, other:
+        local_bus.run("overseer", "bind", "prompts", topic)
     ann, bob = {"prompt": "1234 1234 1234 1234"}, {"prompt": "4321 4321 4321 4321"}
     first = bus.submit(jobs, ann, job_id="card")
     with BusClient.connect(local_bus.info["shield"], token=local_bus.token) as shield:
+        # A request may be resent while the Shield compiles the policy, and its receipt then has the duplicate's offset.
+        shield.publish(other, ann)
         assert shield.submit(jobs, ann, job_id="card").location == first.location
         with pytest.raises(BusError, match="has another payload"):
             shield.submit(jobs, bob, job_id="card")
