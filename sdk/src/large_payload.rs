@@ -56,6 +56,7 @@ mod with_artifacts {
         artifacts::{Artifact, ArtifactReader, ArtifactWriter, REUSE_AGE_MS_MAX, now_ms, topic::ArtifactTopic},
         error::Error,
         event::{Event, NewEvent, check_large_size},
+        large_payload::unpacked,
         packed::{PACKED_HEADER, Packed},
         session::Session,
         transport::router::Router,
@@ -66,7 +67,7 @@ mod with_artifacts {
         check_large_size(job.payload.len() as u64)?;
         let artifacts = ArtifactTopic::open(&session, &topic).await?;
         if !artifacts.takes_packed {
-            job = super::unpacked(job)?;
+            job = unpacked(job)?;
         }
         if job.packed_payload().is_none() && Packed::has_magic(&job.payload) {
             job.payload = Packed::new(job.payload, Vec::new(), |_, _| Ok::<_, Error>(()))?.encoded().clone();

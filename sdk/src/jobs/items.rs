@@ -3,12 +3,11 @@
 //! The result is the array of all items, and names the stream that they were sent in. So a reader can tell whether it
 //! has followed the attempt that counts, and take from the result what it has not received.
 
-use arqon_proto::{limits::ITEM_PART_SIZE_MAX, provenance::ITEMS_HEADER, wire::ItemPart};
+use arqon_proto::{Outcome, limits::ITEM_PART_SIZE_MAX, provenance::ITEMS_HEADER, wire::ItemPart};
 use bytes::{Bytes, BytesMut};
 use serde_json::value::RawValue;
 
 use crate::{
-    Outcome,
     error::Error,
     event::{Event, NewEvent},
     limits::LARGE_PAYLOAD_SIZE_MAX,
