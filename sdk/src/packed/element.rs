@@ -213,8 +213,9 @@ mod tests {
     #[test]
     fn integers_round_trip_up_to_the_limits_of_their_type() {
         let round_trip = |element: Element, text: &str| {
-            let (mut bytes, mut json) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
             element.read(&mut text.as_bytes(), &mut bytes)?;
+            let mut json = Vec::new();
             element.write(&bytes, &mut json);
             String::from_utf8(json).ok()
         };
