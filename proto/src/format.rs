@@ -102,4 +102,5 @@ features! {
     20  ManyReplays        "A tenant may store the replays of several releases of an app with the most queues."
     20  Questions          "Queues whose jobs are answered instead of leased."
     20  PackedJson         "Large payloads whose arrays are stored as their bytes."
+    20  StampedGrants      "A job that has an id or artifacts can be leased in its own entry."
 }

@@ -10,7 +10,7 @@ use prost::{
 
 use crate::{
     DecodeError,
-    batches::embedded_control::has_stamps,
+    batches::embedded_control::stamps_in,
     wire::{self, Cause, JobStamp, Stamp, StampSource, Stamps, TopicDescription},
 };
 
@@ -191,9 +191,7 @@ impl<'a> Field<'a> {
 /// # Errors
 /// Malformed protobuf, a number of stamps other than `record_count`, or an unknown source.
 pub fn decode_stamps(bytes: &Bytes, record_count: u32) -> Result<Option<Stamps>, DecodeError> {
-    if !has_stamps(bytes) {
-        return Ok(None);
-    }
+    let Some(bytes) = &stamps_in(bytes) else { return Ok(None) };
     let mut stamps = Stamps { sources: Vec::new(), stamps: Vec::with_capacity(count_within(bytes, record_count)) };
     stamps.merge(&bytes[..]).map_err(|_| MALFORMED)?;
     if stamps.stamps.len() != record_count as usize {
@@ -227,9 +225,7 @@ impl StampIndex {
     /// # Errors
     /// Malformed protobuf, or a number of stamps other than `record_count`.
     pub fn new(bytes: &Bytes, record_count: u32) -> Result<Option<Self>, DecodeError> {
-        if !has_stamps(bytes) {
-            return Ok(None);
-        }
+        let Some(bytes) = &stamps_in(bytes) else { return Ok(None) };
         let mut fields = Vec::with_capacity(count_within(bytes, record_count));
         let mut shared_bytes = Vec::new();
         let mut rest = &bytes[..];

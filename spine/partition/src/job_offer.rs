@@ -14,7 +14,7 @@ const OFFER_SIZE_MAX: u32 = 64 << 10;
 
 pub(super) type Outcome = BoxFuture<'static, Result<Applied, ProposeError>>;
 
-/// Admitted jobs without stamps. Dropping the offer declines it.
+/// Admitted jobs. Dropping the offer declines it.
 pub(super) struct JobOffer {
     pub term: Term,
     /// With the offset that it will get.
@@ -42,7 +42,8 @@ impl JobOffers {
     }
 
     pub(super) async fn offer(&self, term: Term, batch: &Batch, base_offset: Offset) -> Option<Commands> {
-        if batch.header.record_count as usize > OFFER_COUNT_MAX || batch.header.records_size_plain > OFFER_SIZE_MAX {
+        let size = batch.header.stamps_size + batch.header.records_size_plain;
+        if batch.header.record_count as usize > OFFER_COUNT_MAX || size > OFFER_SIZE_MAX {
             return None;
         }
         let leader = self.0.lock().take()?;

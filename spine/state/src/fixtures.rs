@@ -695,6 +695,37 @@ fn format_18_entry_with_embedded_commands_has_the_effect_of_two_entries() {
     assert_eq!(entry, plain);
 }
 
+#[test]
+fn format_20_entry_with_embedded_commands_keeps_the_stamps_of_its_jobs() {
+    use arqon_proto::wire;
+    let raise = || commands("", vec![Command::RaiseFormat(wire::RaiseFormatCommand { format: 20 })]);
+    let before = || [raise(), data(0, 0, 0, 1, 0), commands("g", vec![grant([(0, 1)])])];
+    let next = commands("g", vec![grant([(1, 1)])]);
+    let job = wire::JobStamp { id: vec![7; 16].into(), ..Default::default() };
+    let mut plain = data(0, 0, 0, 1, 1);
+    plain.set_stamps(arqon_proto::encode_job_stamps([Some(job.clone())]));
+    let mut entry = plain.clone();
+    entry.embed_control(&next.records);
+    assert_eq!(state_fixture("embedded-control-v20.bin", &entry.stamps), entry.stamps);
+    assert_eq!(decode_stamps(&entry.stamps, 1).unwrap(), decode_stamps(&plain.stamps, 1).unwrap());
+
+    let embedded = after(before().into_iter().chain([entry.clone(), control(ControlRecord::default())]));
+    assert!(embedded.jobs().offset_of_id(&job.id) == Some(1) && embedded.queue("g").unwrap().is_leased(1, 1));
+    assert_eq!(embedded.checkpoint(), after(before().into_iter().chain([plain.clone(), next])).checkpoint());
+    entry.clear_control();
+    assert_eq!(entry, plain);
+
+    let state = after(before());
+    let is_plain = |jobs: &[wire::JobStamp]| {
+        state.delivers_in_log_order(&arqon_proto::encode_job_stamps(jobs.iter().cloned().map(Some)))
+    };
+    assert!(state.delivers_in_log_order(&plain.stamps));
+    assert!(!embedded.delivers_in_log_order(&plain.stamps), "the id is known");
+    assert!(!after([]).delivers_in_log_order(&plain.stamps), "older nodes would ignore the stamps");
+    assert!(!is_plain(&[job.clone(), job.clone()]));
+    assert!(!is_plain(&[wire::JobStamp { due_ms: 1, ..job }]));
+}
+
 /// Job 4 has a result from before the upgrade, and job 7 hands over after it.
 #[test]
 fn format_18_handovers_match_their_fixture() {

@@ -26,6 +26,7 @@ use arqon_proto::{
     DecodeError, Feature,
     wire::{self, JobStamp, JobsCommand, JobsState, Withdrawal},
 };
+use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use super::offsets::{to_bytes, to_offsets};
@@ -117,6 +118,29 @@ impl Jobs {
         }
         self.ids.expire(time_ms);
         JobsOutcome { known }
+    }
+
+    /// Whether none of these jobs is a duplicate, or has an option that affects its delivery.
+    pub(crate) fn are_new_and_plain(&self, jobs: &[(u64, JobStamp)]) -> bool {
+        let mut ids = BTreeSet::new();
+        jobs.iter().all(|(_, job)| {
+            let delivery_options = JobStamp {
+                id: Bytes::new(),
+                id_count_max: 0,
+                payload_digest: None,
+                id_parent: None,
+                artifacts_ms: 0,
+                holds: Vec::new(),
+                submitter: 0,
+                // Only a dispatcher follows pins, and it chooses among the applied jobs.
+                pin: 0,
+                // A step waits for its parent after the grant.
+                step: false,
+                ..job.clone()
+            };
+            let is_new = job.id.is_empty() || (self.offset_of_id(&job.id).is_none() && ids.insert(&job.id));
+            is_new && delivery_options == JobStamp::default()
+        })
     }
 
     /// The job ids that the partition remembers.

@@ -228,7 +228,7 @@ impl PartitionState {
             archived.record_change(&batch.header);
         }
         let outcome = if batch.header.kind == BatchKind::Data { self.apply_data(batch) } else { Bytes::new() };
-        // Records with embedded commands have no stamps, and so no outcome of their own.
+        // Jobs with embedded commands are never duplicates, and so have no outcome of their own.
         let Some(mut record) = record else { return Ok(outcome) };
         if self.format >= Feature::StrictRetention.format() {
             self.keep_open_jobs_retained(&mut record);
@@ -415,7 +415,7 @@ impl PartitionState {
                 header.batch_size() as u64,
             );
         }
-        if batch.stamps.is_empty() || batch.control().is_some() {
+        if !batch.has_stamps() {
             return Bytes::new();
         }
         let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
@@ -458,6 +458,14 @@ impl PartitionState {
         let origin = jobs.first()?.1.origin.filter(|origin| origin.due_ms == 0 && header.record_count == 1)?;
         (self.format >= Feature::MovedDeadLetters.format() && origin.offset < header.base_offset.0)
             .then_some(origin.offset)
+    }
+
+    /// Whether a batch of jobs with these stamps, applied next, is delivered in log order like one without stamps.
+    pub fn delivers_in_log_order(&self, stamps: &[u8]) -> bool {
+        stamps.is_empty()
+            || (self.format >= Feature::StampedGrants.format()
+                && !may_have_causes(stamps)
+                && decode_job_stamps(stamps).is_ok_and(|jobs| self.jobs.are_new_and_plain(&jobs)))
     }
 
     /// State of the jobs that need special handling, such as scheduled, prioritized and withdrawn ones.

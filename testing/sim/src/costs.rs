@@ -1,7 +1,7 @@
 //! Counts the requests, log entries and allocations that events, jobs and idle workers cost. Batching depends on timers
 //! of a few milliseconds, so only simulated time gives counts that a test can assert.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use arqon_proto::wire;
 use arqon_sdk::{Client, Error, NewEvent, ProducerOptions, WorkerOptions};
@@ -59,8 +59,9 @@ async fn all_cases(access: Access) -> Result<BTreeMap<&'static str, Cost>, Error
         create_topic(&access, config).await;
     }
     Ok(BTreeMap::from([
-        ("round-trip", round_trips(access.client(), 1).await?),
-        ("round-trip-with-spare-slots", round_trips(access.client(), 4).await?),
+        ("round-trip", round_trips(access.client(), 1, plain_job).await?),
+        ("round-trip-with-id", round_trips(access.client(), 1, job_with_id).await?),
+        ("round-trip-with-spare-slots", round_trips(access.client(), 4, plain_job).await?),
         ("backlog", backlog(access.client(), "narrow.jobs").await?),
         ("backlog-in-one-of-8-partitions", backlog(access.client(), "wide.jobs").await?),
         ("idle", idle(access.client()).await?),
@@ -81,18 +82,26 @@ async fn work(client: Client, topic: &str, parallelism: usize, count: u32) -> Re
     running.join_all().await.into_iter().collect()
 }
 
+fn plain_job(_number: u32) -> NewEvent {
+    NewEvent::new("job")
+}
+
+fn job_with_id(number: u32) -> NewEvent {
+    NewEvent::new("job").job_id(number.to_string())
+}
+
 /// Submits each job once the previous one has its result.
-async fn round_trips(client: Client, parallelism: usize) -> Result<Cost, Error> {
+async fn round_trips(client: Client, parallelism: usize, job: fn(u32) -> NewEvent) -> Result<Cost, Error> {
     let producer = client.producer("narrow.jobs", ProducerOptions::default()).await?;
-    let call = async |count| {
-        for _ in 0..count {
-            producer.submit(NewEvent::new("job")).await?.result().await?;
+    let call = async |numbers: Range<u32>| {
+        for number in numbers {
+            producer.submit(job(number)).await?.result().await?;
         }
         Ok(())
     };
     let calls = async {
-        call(WARM_UP_COUNT).await?;
-        measure(JOB_COUNT, call(JOB_COUNT)).await
+        call(0..WARM_UP_COUNT).await?;
+        measure(JOB_COUNT, call(WARM_UP_COUNT..WARM_UP_COUNT + JOB_COUNT)).await
     };
     Ok(tokio::try_join!(calls, work(client.clone(), "narrow.jobs", parallelism, WARM_UP_COUNT + JOB_COUNT))?.0)
 }

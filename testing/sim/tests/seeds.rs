@@ -256,6 +256,7 @@ fn jobs_events_and_idle_workers_stay_within_their_requests_entries_and_allocatio
         .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
     for (case, requests) in [
         ("round-trip", 3.0),
+        ("round-trip-with-id", 3.0),
         ("round-trip-with-spare-slots", 3.0),
         ("backlog", 1.0),
         ("backlog-in-one-of-8-partitions", 1.0),

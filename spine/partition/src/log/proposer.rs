@@ -293,15 +293,18 @@ impl Proposer {
         }
     }
 
-    /// Proposes an admitted batch. Jobs without stamps can be granted in its entry, or directly after it.
+    /// Proposes an admitted batch. Jobs may be granted in its entry, or directly after it.
     async fn append(&self, term: Term, mut batch: Batch, base_offset: Offset) -> Result<Outcome, ProposeError> {
         let replica = &self.replica;
-        if replica.class != TopicClass::Jobs || !batch.stamps.is_empty() {
+        if replica.class != TopicClass::Jobs {
             return Ok(replica.group.propose(term, batch).await?.boxed());
         }
         let Some(commands) = replica.job_offers.offer(term, &batch, base_offset).await else {
+            let may_be_granted = batch.stamps.is_empty();
             let proposal = replica.group.propose(term, batch).await?;
-            replica.jobs_appended.notify_one();
+            if may_be_granted {
+                replica.jobs_appended.notify_one();
+            }
             return Ok(proposal.boxed());
         };
         batch.embed_control(&commands.record);

@@ -79,7 +79,8 @@ impl QueueLeader<'_> {
     /// the jobs before that offset, the commands are few.
     pub(super) fn accept_offer(&mut self, JobOffer { term, batch, reply }: JobOffer, seen_end: Offset) {
         let is_next = batch.header.base_offset == seen_end && self.replica.group.log().next_offset() == seen_end;
-        if term != self.leading.term() || !is_next || !self.wants_offer() {
+        let is_plain = || self.replica.machine.lock().state.delivers_in_log_order(&batch.stamps);
+        if term != self.leading.term() || !is_next || !self.wants_offer() || !is_plain() {
             return;
         }
         let mut entry = Entry::default();
