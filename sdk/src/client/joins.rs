@@ -131,17 +131,15 @@ impl Client {
             job = job.header(AFTER_TIMEOUT_HEADER, timeout.as_millis().to_string());
         }
         // A join that named an earlier topic of this name would fire at once.
-        let queue = self.describe_topic(topic).await?;
+        let (queue, follow_up_queue) =
+            tokio::try_join!(describe_queue(self.router(), topic), describe_queue(self.router(), &follow_up_topic))?;
         let topic_id = queue.topic_id.clone();
-        let member_versions = Versions::of(queue);
+        let member_versions = Versions::of(&queue);
         let follow_up_versions = match member_versions.is_empty() {
             true => Versions::default(),
-            false => Versions::of(self.describe_topic(&follow_up_topic).await?),
+            false => Versions::of(&follow_up_queue),
         };
         let may_resume = !member_versions.is_empty() && id.is_some() && header_of(&job, RETRY_OF_HEADER).is_none();
-        for topic in [topic, &follow_up_topic] {
-            describe_queue(self.router(), topic).await?;
-        }
         let joined = JoinedJobs { topic: topic.to_owned(), topic_id, jobs: Vec::new() };
         let mut sample = NewEvent { payload: Default::default(), ..job.clone() };
         sample.headers.extend(joined.to_headers());

@@ -16,10 +16,10 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    pub(super) fn of(queue: TopicDescription) -> Self {
+    pub(super) fn of(queue: &TopicDescription) -> Self {
         Self {
-            all: queue.app_versions.map(|listed| listed.versions).unwrap_or_default(),
-            default_schema: queue.schemas.into_iter().next().map(|schema| schema.name).unwrap_or_default(),
+            all: queue.app_versions.as_ref().map(|listed| listed.versions.clone()).unwrap_or_default(),
+            default_schema: queue.schemas.first().map(|schema| schema.name.clone()).unwrap_or_default(),
         }
     }
 
