@@ -89,7 +89,7 @@ class Call(Generic[R_co]):
         if origin is None or self.task._job_options.get("job_id"):
             job_id = self.task._job_options.get("job_id")
             return self.task._handle(self._submit(job_id, self._members(job_id)))
-        job_id = origin.next_id(self._digest())
+        job_id = origin.next_id(self._digest)
         members = self._members(job_id)
         if origin.is_repeated:
             self._retry_members(members)
@@ -110,8 +110,9 @@ class Call(Generic[R_co]):
             return await asyncio.to_thread(self.submit)
         return task._handle(bus.job(await outcome(bus._producer(task.topic).submit(self._event()))))
 
+    @cached_property
     def _digest(self) -> str:
-        members = "".join(sorted(member._digest() for member in self.members or ()))
+        members = "".join(sorted(member._digest for member in self.members or ()))
         return _digest(f"{self.task.topic} {members} ".encode(), json_of(self.payload))
 
     def _has_other_order(self, follow_up: JobHandle) -> bool:
@@ -124,7 +125,7 @@ class Call(Generic[R_co]):
         return stored is not None and not self._has_members_of(stored)
 
     def _members_digest(self) -> str:
-        return _digest("".join(member._digest() for member in self.members or ()).encode())
+        return _digest("".join(member._digest for member in self.members or ()).encode())
 
     @cached_property
     def _members_header(self) -> str:
@@ -132,7 +133,7 @@ class Call(Generic[R_co]):
         members = self.members or ()
         if self.task._job_options.get("job_id"):
             members = [replace(it, payload=it.task._signature.canonical(it.payload)) for it in members]
-        return _digest("".join(member._digest() for member in members).encode())
+        return _digest("".join(member._digest for member in members).encode())
 
     def _has_members_of(self, stored: _core.Event) -> bool:
         """A stored join may have no digest, or that of its members as they were spelled."""
@@ -154,8 +155,7 @@ class Call(Generic[R_co]):
         """The jobs of a join. Their ids are by content, because the next attempt may list them in another order."""
         ids = Origin(_digest(name.encode()), 0) if name and self.members else None
         return [
-            new_event(it.payload, **it._options(ids.next_id(it._digest()) if ids else None))
-            for it in self.members or ()
+            new_event(it.payload, **it._options(ids.next_id(it._digest) if ids else None)) for it in self.members or ()
         ]
 
     def _submit(

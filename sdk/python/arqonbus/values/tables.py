@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import math
 import sys
+from datetime import time, timezone
 from typing import Any, Protocol
 
 from ..errors import Invalid
@@ -94,13 +95,37 @@ def plain_series(series: Any) -> list[Any] | dict[str, Any] | None:
     return dict(zip(labels, series.tolist())) if is_dict else None
 
 
+def _cells(values: Any) -> Any:
+    """The data of a column or an index."""
+    is_numpy = isinstance(values.dtype, class_of("numpy", "dtype"))
+    if is_numpy and values.dtype.kind in "biuf":
+        return Elements(values.to_numpy())
+    if (is_numpy and values.dtype.kind == "M") or isinstance(values.dtype, class_of("pandas", "DatetimeTZDtype")):
+        return _iso_texts(values.array)
+    return values.tolist()
+
+
+def _iso_texts(times: Any) -> Any:
+    """The `isoformat` of each time, or `None`, without creating a `Timestamp` for each."""
+    numpy = importlib.import_module("numpy")
+    local = times.tz_localize(None).to_numpy()
+    texts = numpy.datetime_as_string(local, "s").astype(object)
+    for coarser, unit in ("s", "us"), ("us", "ns"):
+        is_finer = local != local.astype(f"M8[{coarser}]")
+        texts[is_finer] = numpy.datetime_as_string(local[is_finer], unit)
+    if times.tz is not None:
+        offsets = (local - times.tz_convert(None).to_numpy()).astype("m8[s]")
+        for offset in numpy.unique(offsets[~times.isna()]):
+            texts[offsets == offset] += time(tzinfo=timezone(offset.item())).isoformat().removeprefix("00:00:00")
+    texts[times.isna()] = None
+    return texts.tolist()
+
+
 def as_columns(table: Any) -> dict[str, Any]:
     """A Series or DataFrame as its index and columns, each with a name, dtype and data."""
 
     def column(values: Any) -> dict[str, Any]:
-        is_numeric = isinstance(values.dtype, class_of("numpy", "dtype")) and values.dtype.kind in "biuf"
-        data = Elements(values.to_numpy()) if is_numeric else values.tolist()
-        return {"name": values.name, "dtype": str(values.dtype), "data": data}
+        return {"name": values.name, "dtype": str(values.dtype), "data": _cells(values)}
 
     if not is_pandas(table):
         raise TypeError

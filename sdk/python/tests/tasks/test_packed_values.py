@@ -18,7 +18,7 @@ from hypothesis.extra import numpy as arrays
 from pydantic import BaseModel, ConfigDict, field_validator
 
 from arqonbus import BusError, Call, Invalid, _core
-from arqonbus.values import codec, packing
+from arqonbus.values import codec, packing, tables
 
 MASK = Path(__file__).parents[4] / "shield/overseer/tests/policies/mask.wasm"
 TIMEOUT = 60
@@ -110,7 +110,17 @@ def test_a_job_in_the_old_form_runs_and_has_the_same_id(app, bus):
     assert forward.submit(FRAME).result(TIMEOUT) == FRAME.sum() + FRAME[:1].sum()
     call = total.call(FRAME)
     assert isinstance(call.payload, _core.Packed)
-    assert call._digest() == Call(total, call.arguments, codec.dumps({"image": FRAME}, form="exact"))._digest()
+    assert call._digest == Call(total, call.arguments, codec.dumps({"image": FRAME}, form="exact"))._digest
+
+
+@pytest.mark.parametrize("zone", [None, "UTC", "America/St_Johns", "Europe/Amsterdam"])
+@pytest.mark.parametrize("unit", ["s", "ms", "us", "ns"])
+def test_a_column_of_times_has_the_text_of_its_cells(zone, unit):
+    texts = ["1930-01-01", "1969-12-31 23:59:59.5", "2026-01-01 00:00:00.000001", "2026-07-01 12:00:00.000000001", None]
+    times = pd.DatetimeIndex(texts).as_unit(unit).tz_localize(zone)
+    written = json.loads(codec.dumps(tables.as_columns(pd.Series(times, index=times)), form="exact"))
+    expected = json.loads(codec.dumps(times.tolist(), form="exact"))
+    assert written["$series"]["data"] == written["index"]["data"] == expected
 
 
 def test_what_fits_in_a_record_stays_json(app):
