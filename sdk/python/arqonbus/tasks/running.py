@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from itertools import accumulate
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Literal
 
+from ..bus.sync import BusClient
 from ..capacity.member import Member, Share, share_of
 from ..errors import AccessDenied, Invalid
 from ..runtime.connection import logger
@@ -35,6 +38,8 @@ Queues = Mapping[Task[..., Any, Any], ServedQueue]
 THREAD_COUNT, COROUTINE_COUNT = 4, 32
 TASK_COUNT_MAX = 200
 """Of a named app: the `APP_QUEUE_COUNT_MAX` of the bus."""
+PREPARING_COUNT = 32
+"""Queues that are prepared at a time. A node visits all its replicas after a change, and once for concurrent changes."""
 STEPS_SIZE_MAX = 6 << 10
 """The bytes that the declarations of steps may add to one registration."""
 PARAMETER_COUNT_MAX = 64
@@ -74,11 +79,22 @@ def prepare(
             question._queue()
         if question.topic in app._queues and not app.name and replays != "only":
             question._apply()
-    return {task: _queue(task, labels_of(labels), replays, thread_count, share) for task, share in shares.items()}
+    bus, context = app.bus, copy_context()
+
+    def queue_of(task: Task[..., Any, Any]) -> ServedQueue:
+        return context.copy().run(_queue, bus, task, labels_of(labels), replays, thread_count, shares[task])
+
+    with ThreadPoolExecutor(PREPARING_COUNT) as threads:
+        return dict(zip(shares, threads.map(queue_of, shares), strict=True))
 
 
 def _queue(
-    task: Task[..., Any, Any], labels: Sequence[str], replays: Replays | None, thread_count: int, share: Share | None
+    bus: BusClient,
+    task: Task[..., Any, Any],
+    labels: Sequence[str],
+    replays: Replays | None,
+    thread_count: int,
+    share: Share | None,
 ) -> ServedQueue:
     app, handler = task.app, Handler(task)
     options = subscribe_options(task._options) | ({"replays": replays} if replays else {})
@@ -101,8 +117,8 @@ def _queue(
         origin = origin_of(task)
         declared.add(Record.of_code(task._options, origin).label)
         if not app.name:
-            admit_unnamed(app.bus, queue)
-            apply(app.bus, task.name, queue.name, task._options, origin)
+            admit_unnamed(bus, queue)
+            apply(bus, task.name, queue.name, task._options, origin)
     if app.name and len(digests := task._signature.parameter_digests()) <= PARAMETER_COUNT_MAX:
         declared.add("parameters:" + ",".join(digests))
     default_count = 1 if "batch_size" in options else COROUTINE_COUNT if handler.is_async else thread_count
@@ -117,7 +133,7 @@ def _queue(
         is_async=handler.is_async,
         reads_payloads=False,
     )
-    run_blocking(subscription.check(blocking, app.bus._connection.core))
+    run_blocking(subscription.check(blocking, bus._connection.core))
     return ServedQueue(dict.fromkeys(schemas, subscription), share)
 
 
