@@ -7,7 +7,7 @@
 name: arqonbus
 
 x-container: &container
-  image: ${ARQON_IMAGE:-arqonbus:0.6.0}
+  image: ${ARQON_IMAGE:-arqonbus:0.7.0}
   # The image is built locally. Never fetch a stranger's image of the same name.
   pull_policy: never
   read_only: true
