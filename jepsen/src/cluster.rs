@@ -230,7 +230,9 @@ impl Cluster {
             });
         }
         let members = &nodes[..options.node_count as usize];
-        let server = members.iter().map(|node| format!("tcp://{}", node.client)).collect::<Vec<_>>().join(",");
+        // Loopback needs no scheme, and `arqon` of 0.6.0 would take one for a Shield's.
+        let scheme = if network.is_some() { "tcp://" } else { "" };
+        let server = members.iter().map(|node| format!("{scheme}{}", node.client)).collect::<Vec<_>>().join(",");
         let spares = numbers[options.node_count as usize..].to_vec();
         let token_key = dir.join("token.pem");
         Ok(Self {
@@ -258,7 +260,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Comma-separated client addresses of all nodes. They allow plain text, because the nodes may be outside loopback.
+    /// Comma-separated client addresses of all nodes. They allow plain text even outside loopback.
     #[must_use]
     pub fn server(&self) -> &str {
         &self.server
