@@ -37,7 +37,7 @@ use crate::{
 const PROGRAM: &str = include_str!("python/client.py");
 const BATCH: u64 = 1_000;
 const SIZE: usize = 1_024;
-const CASES: [&str; 15] = [
+const CASES: [&str; 16] = [
     "batches",
     "send",
     "work",
@@ -48,6 +48,7 @@ const CASES: [&str; 15] = [
     "celery",
     "dbos",
     "ray",
+    "peers",
     "fairness",
     "partitions",
     "idle",

@@ -139,28 +139,41 @@ def on_arqonbus(settings: Settings, **variables: str) -> list[float]:
         return call(sys.executable, settings.count, [worker, *settings.nodes], **variables)
 
 
-def on_celery(settings: Settings, pool: str, fsyncs: bool) -> list[float]:
+@contextmanager
+def celery_worker(settings: Settings, app: str, pool: str, fsyncs: bool) -> Iterator[tuple[list[int], dict[str, str]]]:
+    """The ids of a worker and its new Redis server, and the variables for its callers."""
     port = free_port()
     options = f"--bind 127.0.0.1 --port {port}" + " --appendonly yes --appendfsync always" * fsyncs
     url = f"redis://127.0.0.1:{port}"
     # Celery's own variables would override the application's settings.
     variables = dict.fromkeys(["BENCH_REDIS_URL", "CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"], url)
-    command = f"-m celery -q -A task_queues worker --pool {pool} --without-gossip --without-mingle --without-heartbeat"
+    # As root, a worker otherwise refuses pickle. Only the benchmark's caller uses this Redis server.
+    variables["C_FORCE_ROOT"] = "1"
+    command = f"-m celery -q -A {app} worker --pool {pool} --without-gossip --without-mingle --without-heartbeat"
     with (
         tempfile.TemporaryDirectory(dir=HERE) as data,
         running(settings.redis_server, *options.split(), "--dir", data) as redis,
     ):
         await_line(redis, b"Ready to accept")
         with running(settings.celery_python, "-W", "ignore", *command.split(), **variables) as worker:
-            return call(settings.celery_python, settings.count // CELERY_DIVISOR, [worker.pid, redis.pid], **variables)
+            yield [worker.pid, redis.pid], variables
 
 
-def celery(settings: Settings) -> Iterator[Line]:
+def on_celery(settings: Settings, pool: str, fsyncs: bool) -> list[float]:
+    with celery_worker(settings, "task_queues", pool, fsyncs) as (pids, variables):
+        return call(settings.celery_python, settings.count // CELERY_DIVISOR, pids, **variables)
+
+
+def require_celery(settings: Settings) -> None:
     if not shutil.which(settings.redis_server):
         sys.exit(f"--redis-server {settings.redis_server}: not found; install Redis, or pass its path")
     python = settings.celery_python
     if not shutil.which(python) or subprocess.call([python, "-c", "import celery, redis"], stderr=subprocess.DEVNULL):
         sys.exit(f"--celery-python {python}: cannot import Celery; pip install 'celery[redis]' hiredis")
+
+
+def celery(settings: Settings) -> Iterator[Line]:
+    require_celery(settings)
     sides: dict[str, Callable[[], list[float]]] = {"ArqonBus": partial(on_arqonbus, settings)}
     for fsyncs in (False, True):
         for pool in ("prefork", "solo"):
@@ -212,16 +225,21 @@ def dbos(settings: Settings) -> Iterator[Line]:
     return compare(settings, sides, ROUND_UNITS)
 
 
-def ray(settings: Settings) -> Iterator[Line]:
-    has_peer = not os.environ.get("BENCH_WITHOUT_RAY")
-    if missing := [name for name in ["numpy", "pandas", "pyarrow"] + ["ray"] * has_peer if not find_spec(name)]:
-        sys.exit(f"the ray case needs more packages: pip install {' '.join(missing)}")
+def workload_rows(wanted: str, *peers: str) -> list[str]:
+    """The rows of `workloads` with these names, or all."""
+    if missing := [name for name in ["numpy", "pandas", "pyarrow", *peers] if not find_spec(name)]:
+        sys.exit(f"this case needs more packages: pip install {' '.join(missing)}")
     from workloads import ROWS
 
-    wanted = (os.environ.get("BENCH_ROWS") or ",".join(ROWS)).split(",")
-    if unknown := [row for row in wanted if row not in ROWS]:
+    names = wanted.split(",") if wanted else list(ROWS)
+    if unknown := [row for row in names if row not in ROWS]:
         sys.exit(f"BENCH_ROWS: unknown row {unknown[0]!r}; choose from {', '.join(ROWS)}")
-    rows = [row for row in ROWS if row in wanted]
+    return [row for row in ROWS if row in names]
+
+
+def compare_workloads(settings: Settings, rows: list[str], has_ray: bool, celery_pools: list[str]) -> Iterator[Line]:
+    from workloads import ROWS
+
     caller = partial(figures_of, sys.executable, "-c", f"import workloads; workloads.main({rows})")
 
     def own() -> list[float]:
@@ -229,11 +247,29 @@ def ray(settings: Settings) -> Iterator[Line]:
         with serving("workloads:app", BENCH_SEED=seed):
             return caller(BENCH_SEED=seed)
 
+    def with_celery(pool: str) -> list[float]:
+        with celery_worker(settings, "workloads", pool, fsyncs=False) as (_, variables):
+            return caller(**variables)
+
     sides: dict[str, Callable[[], list[float]]] = {"ArqonBus": own}
-    if has_peer:
+    if has_ray:
         sides["Ray"] = partial(caller, BENCH_ON_RAY="1")
+    sides |= {f"Celery {pool}": partial(with_celery, pool) for pool in celery_pools}
     units = {figure: unit for row in rows for figure, unit in ROWS[row][1].items()}
     return compare(replace(settings, rounds=(settings.rounds + 1) // 2), sides, units)
+
+
+def ray(settings: Settings) -> Iterator[Line]:
+    has_ray = not os.environ.get("BENCH_WITHOUT_RAY")
+    rows = workload_rows(os.environ.get("BENCH_ROWS", ""), *["ray"] * has_ray)
+    return compare_workloads(settings, rows, has_ray, [])
+
+
+def peers(settings: Settings) -> Iterator[Line]:
+    rows = workload_rows("round-trip,image,frame,map", "ray")
+    settings = replace(settings, celery_python=sys.executable)
+    require_celery(settings)
+    return compare_workloads(settings, rows, True, ["prefork", "solo"])
 
 
 def fairness(settings: Settings) -> Iterator[Line]:
@@ -369,5 +405,6 @@ def questions(settings: Settings) -> Iterator[Line]:
 
 
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (wheel, celery, dbos, ray, fairness, partitions, idle, stream, questions)}
+    functions = (wheel, celery, dbos, ray, peers, fairness, partitions, idle, stream, questions)
+    cases = {case.__name__: case for case in functions}
     print(json.dumps(list(cases[sys.argv[1]](Settings(**json.loads(sys.argv[2]))))))

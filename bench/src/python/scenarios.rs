@@ -9,7 +9,8 @@ use tokio::process::Command;
 use super::{BATCH, PythonArgs, text};
 use crate::{local::temporary_directory, scale::table::Line};
 
-pub const CASES: [&str; 8] = ["celery", "dbos", "ray", "fairness", "partitions", "idle", "stream", "questions"];
+pub const CASES: [&str; 9] =
+    ["celery", "dbos", "ray", "peers", "fairness", "partitions", "idle", "stream", "questions"];
 const FILES: [(&str, &str); 4] = [
     ("streaming.py", include_str!("streaming.py")),
     ("scenarios.py", include_str!("scenarios.py")),

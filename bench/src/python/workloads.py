@@ -1,4 +1,5 @@
-"""The workloads of the case `ray`: on Ray if BENCH_ON_RAY is set, and on ArqonBus otherwise.
+"""The workloads of the cases `ray` and `peers`: on Ray if BENCH_ON_RAY is set, on Celery if BENCH_REDIS_URL is, and on
+ArqonBus otherwise. Celery runs only single calls and maps.
 
 Workers import this module. `main` is the caller: it measures the given rows, and prints their figures.
 """
@@ -118,6 +119,21 @@ if os.environ.get("BENCH_ON_RAY"):
 
     def run_join(x: int) -> int:
         return ray.get(ray.get(fan_out.remote(x), timeout=TIMEOUT), timeout=TIMEOUT)
+elif url := os.environ.get("BENCH_REDIS_URL"):
+    from celery import Celery, group
+
+    app = Celery(broker=url, backend=url)
+    app.conf.update(task_acks_late=True, worker_prefetch_multiplier=128)
+    # Celery's default, JSON, has no arrays.
+    app.conf.update(task_serializer="pickle", result_serializer="pickle", accept_content=["pickle"])
+    started = nullcontext
+    tasks = {function: app.task(name=function.__name__)(function) for function in FUNCTIONS}
+
+    def run_one(function: Function, value: object) -> Any:
+        return tasks[function].delay(value).get(TIMEOUT)
+
+    def run_many(function: Function, values: Iterable[object]) -> list[Any]:
+        return list(group([tasks[function].s(value) for value in values])().get(TIMEOUT))
 else:
     app = App()
     started = nullcontext
@@ -215,13 +231,17 @@ def rate(run: Callable[[range], list[int]], job_count: int) -> float:
     return job_count / seconds
 
 
-def bulk() -> list[float]:
+def map_rate() -> list[float]:
+    return [rate(partial(run_many, increment), MAP_COUNT)]
+
+
+def gather_rate() -> list[float]:
     async def gather(values: range) -> list[int]:
         return await asyncio.gather(*(run_async(increment, x) for x in values))
 
-    mapped = rate(partial(run_many, increment), MAP_COUNT)
+    [mapped] = map_rate()
     gathered = rate(lambda values: asyncio.run(gather(values)), GATHER_COUNT)
-    return [mapped, gathered, gathered / mapped]
+    return [gathered, gathered / mapped]
 
 
 def joined(x: int) -> int:
@@ -244,7 +264,8 @@ ROWS: dict[str, tuple[Callable[[], list[float]], dict[str, str]]] = {
     "result": (partial(call, result_at, count().__next__), {"10 MB result": "ms"}),
     "bytes": (partial(call, digest_bytes, partial(random.bytes, 10 * MB)), {"10 MB of bytes": "ms"}),
     "table": (table, {"4 MB DataFrame": "ms", "4 MB of bytes": "ms", "DataFrame / bytes": "x"}),
-    "map": (bulk, {"map": "1/s", "gather": "1/s", "gather / map": "x"}),
+    "map": (map_rate, {"map": "1/s"}),
+    "gather": (gather_rate, {"gather": "1/s", "gather / map": "x"}),
 }
 
 
