@@ -97,7 +97,7 @@ enum Command {
     Shield(shield::ShieldArgs),
     /// Run the web console and its JSON API
     Console(console::ConsoleArgs),
-    /// Run or list operators (worker services)
+    /// List, test, approve and stop workers, or run a shim for an HTTP or gRPC service
     #[command(subcommand)]
     Operator(OperatorCommand),
     /// Inspect the cluster and manage its nodes and replicas
@@ -106,10 +106,10 @@ enum Command {
     /// Create, list, describe, alter, trim, compact, back up, restore and delete topics
     #[command(subcommand)]
     Topic(TopicCommand),
-    /// List, describe, reset and delete consumer and worker groups
+    /// List, describe, create, reset and delete consumer and worker groups
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Manage circuits (declarative pipelines between topics)
+    /// Manage circuits, which derive topics from topics
     #[command(subcommand)]
     Circuit(CircuitCommand),
     /// Manage the policies that check events before they are written
@@ -124,7 +124,7 @@ enum Command {
     Artifact(ArtifactCommand),
     /// Run a command for each job in a queue
     Work(work::WorkArgs),
-    /// List, inspect, cancel and retry jobs
+    /// List, inspect, answer, cancel and retry jobs
     #[command(subcommand)]
     Job(JobCommand),
     /// Pause, resume or limit a queue
@@ -139,13 +139,13 @@ enum Command {
     /// List, inspect, retry or drop dead-lettered jobs
     #[command(subcommand)]
     Dead(DeadCommand),
-    /// Replay past jobs on another operator version, compare the results, and promote it
+    /// Replay past jobs and compare the results by hand; `arqon app release` does this for you
     #[command(subcommand)]
     Replay(ReplayCommand),
     /// Save jobs as an evaluation set, and run a set through local code
     #[command(subcommand)]
     Eval(eval::EvalCommand),
-    /// Release all queues of an app as one version
+    /// Release, inspect or undo a version of an app; `arqon app release` is the usual way
     #[command(subcommand)]
     App(app::AppCommand),
     /// Show the lineage of an event: its causes and the events derived from it
@@ -167,7 +167,7 @@ enum Command {
     /// Inspect the object store that keeps history and backups
     #[command(subcommand)]
     Archive(archive::ArchiveCommand),
-    /// Check whether a node, Shield or operator is healthy
+    /// Check whether a node, Shield or worker is healthy
     Health(health::HealthArgs),
     /// Generate shell completions or man pages
     Completions(completions::CompletionsArgs),

@@ -67,7 +67,7 @@ pub const WORK_JOB_COUNT_MAX: u32 = 1_000;
 pub const OUTSTANDING_COUNT_MAX: usize = 100_000;
 /// Queue groups on one partition.
 pub const QUEUE_GROUP_COUNT_MAX: usize = 64;
-/// Operator versions with a stage, SLO or load test, per tenant.
+/// Worker versions with a stage, SLO or load test, per tenant.
 pub const OPERATOR_VERSION_COUNT_MAX: usize = 1_000;
 /// Sample payloads of one load test.
 pub const SAMPLE_COUNT_MAX: usize = 10_000;
@@ -83,9 +83,9 @@ pub const REPLAY_PLAN_SIZE_MAX: usize = 256 << 10;
 pub const REPLAY_PLAN_SIZE_TOTAL: usize = 2 << 20;
 /// Pairs of a queue and a version that one pipeline replay runs.
 pub const REPLAY_CHILD_COUNT_MAX: usize = 400;
-/// Jobs that a partition keeps in memory for one step of a pipeline replay. Further jobs wait in the client.
+/// Jobs that a partition keeps in memory for one queue of a pipeline replay. Further jobs wait in the client.
 pub const FED_COUNT_MAX: usize = 4_096;
-/// Jobs that a partition keeps in memory for one step of a pipeline replay, in bytes.
+/// Jobs that a partition keeps in memory for one queue of a pipeline replay, in bytes.
 pub const FED_SIZE_MAX: usize = 8 << 20;
 /// Jobs that a node keeps in memory for pipeline replays. One tenant may use half of it.
 pub const FED_SIZE_TOTAL: usize = 256 << 20;
@@ -107,15 +107,15 @@ pub const PRIORITY_MAX: i32 = 9;
 pub const JOB_ID_SIZE_MAX: usize = 1 << 10;
 /// Job ids from callers that a partition remembers, unless its queue sets more. Further new ids are refused.
 pub const JOB_ID_COUNT_MAX: usize = 10_000_000;
-/// The most that a queue may set.
+/// The highest value of `arqon queue set --job-ids`.
 pub const JOB_IDS_SETTING_MAX: usize = 20_000_000;
 /// Other job ids that a partition remembers, such as those of circuits and restores. The oldest is evicted first.
 pub const RECENT_JOB_ID_COUNT: usize = 200_000;
-/// The most that a queue's `job_ids` raises that to.
+/// The highest value to which `--job-ids` raises `RECENT_JOB_ID_COUNT`.
 pub const RECENT_JOB_ID_COUNT_MAX: usize = 2_000_000;
-/// Derived job ids that a partition remembers beyond that, because the jobs that derived them are open.
+/// Additional job ids that a partition remembers because the jobs that derived them are still open.
 pub const HELD_JOB_ID_COUNT_MAX: usize = 3_000_000;
-/// How long a partition keeps a job id for deduplication, in milliseconds of batch time.
+/// How long a partition keeps a job id for deduplication, in milliseconds, measured by the timestamps of its batches.
 pub const JOB_ID_EXPIRY_MS: u64 = 24 * 3_600_000;
 /// Scheduled jobs per partition that are not yet due.
 pub const SCHEDULED_COUNT_MAX: usize = 2_000_000;
@@ -169,7 +169,7 @@ pub const SCHEDULE_COUNT_MAX: usize = 1_000;
 pub const SCHEDULE_SIZE_MAX: usize = 64 << 10;
 /// Schedules of all tenants combined, since every node keeps them in memory.
 pub const SCHEDULE_SIZE_TOTAL: usize = 32 << 20;
-/// Missed firings that a schedule makes up.
+/// Missed runs that a schedule makes up.
 pub const CATCH_UP_COUNT_MAX: usize = 1_000;
 /// The log of one attempt of a job. Of longer output, the middle is left out.
 pub const JOB_LOG_SIZE_MAX: usize = 1 << 20;
@@ -179,9 +179,10 @@ pub const JOB_LOG_PART_SIZE_MAX: usize = 64 << 10;
 pub const ITEM_PART_SIZE_MAX: usize = 256 << 10;
 /// The message of a progress report. A longer one is shortened.
 pub const PROGRESS_MESSAGE_SIZE_MAX: usize = 1 << 10;
-/// The calls of steps that one job may record, over all its attempts.
+/// The calls of recorded steps that one job may store, over all its attempts.
 pub const STEP_COUNT_MAX: usize = 100_000;
-/// Their arguments and results together. One above 1 MiB is an artifact, and does not count.
+/// The arguments and results of a job's recorded steps together. A value above 1 MiB is stored as an artifact, and does
+/// not count.
 pub const STEP_SIZE_TOTAL: usize = 256 << 20;
 /// The name of a step.
 pub const STEP_NAME_SIZE_MAX: usize = 128;
@@ -191,7 +192,7 @@ pub const STEP_REQUEST_SIZE_MAX: usize = 2 * RECORD_SIZE_MAX;
 pub const STEP_JOB_COUNT_MAX: u32 = 1_024;
 /// Jobs in one page of a listing.
 pub const JOB_LIST_COUNT_MAX: u32 = 1_000;
-/// Pipelines, or steps of one pipeline, in one response.
+/// Pipelines, or jobs of one pipeline, in one response.
 pub const PIPELINE_COUNT_MAX: usize = 250;
 /// Dead letters in one request.
 pub const DEAD_LETTER_COUNT_MAX: usize = 1_000;
@@ -249,7 +250,7 @@ pub const POLICY_SIZE_TOTAL: usize = 32 << 20;
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 3_600_000;
 /// Partitions of one topic.
 pub const PARTITION_COUNT_MAX: u32 = 1_000;
-/// Topic, group, tenant, worker and operator names.
+/// Topic, group, tenant and worker names.
 pub const NAME_SIZE_MAX: usize = 200;
 /// Default of the longest time between two compaction passes of a partition that has work, in milliseconds.
 pub const COMPACTION_DELAY_MS_DEFAULT: u64 = 24 * 3_600_000;
@@ -261,7 +262,7 @@ pub const TOMBSTONE_MS_DEFAULT: u64 = 24 * 3_600_000;
 pub const COMPACTION_KEYS_SIZE_MAX: usize = 128 << 20;
 /// Producer deduplication scopes per partition. The least recently used is evicted.
 pub const PRODUCER_COUNT_MAX: usize = 100_000;
-/// An idle deduplication scope expires after this many milliseconds, measured in batch time.
+/// An idle deduplication scope expires after this time, in milliseconds, measured by the timestamps of batches.
 pub const PRODUCER_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
 /// Batches per producer whose offsets are remembered for duplicates.
 pub const PRODUCER_BATCH_COUNT: usize = 5;
@@ -316,13 +317,13 @@ pub const REPAIR_SIZE_MAX: usize = 256 << 20;
 /// Scrubber read rate, in bytes per second.
 pub const SCRUB_RATE_MAX: u64 = 4 << 20;
 
-/// Operators send a heartbeat this often, in milliseconds.
+/// Workers send a heartbeat this often, in milliseconds.
 pub const OPERATOR_HEARTBEAT_MS: u64 = 5_000;
-/// An operator silent for this long is expired and loses its leases, in milliseconds.
+/// Time without a heartbeat after which a worker expires and loses its leases, in milliseconds.
 pub const OPERATOR_EXPIRY_MS: u64 = 15_000;
-/// Live operator instances of one tenant. Each task of a worker process is one.
+/// Live worker instances of one tenant. Each task of a worker process is one.
 pub const OPERATOR_INSTANCE_COUNT_MAX: usize = 10_000;
-/// Operator types of one tenant that are stopped at the same time.
+/// Worker types of one tenant that are stopped at the same time.
 pub const STOPPED_TYPE_COUNT_MAX: usize = 256;
 /// Longest accepted access token, in bytes.
 pub const TOKEN_SIZE_MAX: usize = 16 << 10;
@@ -361,23 +362,23 @@ pub const HOP_COUNT_MAX: u32 = 32;
 pub const REPLAY_COUNT_MAX: usize = 1_000;
 /// Running replays of one queue.
 pub const RUNNING_REPLAY_COUNT_MAX: usize = 8;
-/// The operator version that a replay names.
+/// The worker version that a replay names.
 pub const VERSION_SIZE_MAX: usize = 200;
 /// Stored promotions per tenant.
 pub const PROMOTION_COUNT_MAX: usize = 200;
-/// Stored canaries per tenant.
+/// Stored canaries per app. A tenant's workers without an app share one such limit.
 pub const CANARY_COUNT_MAX: usize = 200;
-/// Stored verdicts of one app or operator. The oldest is forgotten, unless it is a refusal.
+/// Stored release decisions of one app or worker. The oldest is forgotten, unless it is a refusal.
 pub const VERDICT_COUNT_MAX: usize = 32;
-/// The reason of a verdict, and likewise its accepted names together. The rest is cut off.
+/// The reason for a release decision, and separately the names of its accepted findings. Longer text is truncated.
 pub const VERDICT_TEXT_SIZE_MAX: usize = 2 << 10;
-/// The verdicts of a tenant together. Beyond it, the oldest are forgotten, or lose their reason if they are refusals.
+/// The release decisions of a tenant together. Beyond this, the oldest are forgotten; a refusal loses only its reason.
 pub const VERDICT_SIZE_TOTAL: usize = 1 << 20;
 /// The stored promotion of a canary.
 pub const PROMOTION_SIZE_MAX: usize = 16 << 10;
 /// A request that changes an app, most of which is stored.
 pub const APP_REQUEST_SIZE_MAX: usize = 128 << 10;
-/// All strings in the registration of one operator.
+/// All strings in the registration of one worker.
 pub const REGISTRATION_SIZE_MAX: usize = 16 << 10;
 /// The cron expression of a schedule.
 pub const CRON_SIZE_MAX: usize = 512;

@@ -14,34 +14,34 @@ use crate::Failure;
 /// Subcommands of `arqon app`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum AppCommand {
-    /// List apps and their live versions
-    #[command(after_help = "Example: arqon app list --json")]
-    List(status::ListArgs),
-    /// Show an app's versions and workers, and when the old workers can stop
-    #[command(after_help = "Example: arqon app status search")]
-    Status(status::StatusArgs),
-    /// Replay recent jobs on a version, compare, run its canary and promote it
+    /// Release a version: replay recent jobs on it, compare the results, run its canary and promote it
     #[command(after_help = "Examples:\n  arqon app release search@2\n  \
         arqon app release search@2 --accept rank:result.score --junit release.xml\n  \
         arqon app release search@3 --hotfix 'the index has moved'\n\n\
         Start the version's workers first. Running the command again continues the\n\
         release. It exits with 0 if the version is live, with 3 if it has failed, and otherwise with 1.")]
     Release(Box<release::ReleaseArgs>),
-    /// Replay past jobs of all its queues on a version, and wait for them
+    /// List apps and their live versions
+    #[command(after_help = "Example: arqon app list --json")]
+    List(status::ListArgs),
+    /// Show an app's versions and workers, and when the old workers can stop
+    #[command(after_help = "Example: arqon app status search")]
+    Status(status::StatusArgs),
+    /// Run only the replay of a release: replay past jobs of all queues on a version, and wait for them
     #[command(after_help = "Examples:\n  arqon app replay search@2 --from 3d --limit-jobs 1000\n  \
         arqon app replay search@2 --pipeline chunk --recorded notify\n\n\
         `arqon app promote` compares the results. The replays of versions that were released and have since\n\
         been replaced are deleted; their manifests remain.")]
     Replay(replay::ReplayArgs),
-    /// Promote a version on all its queues, if the replay of each one passes
+    /// Run only the promotion of a release: promote a version on all its queues, if each replay passes
     #[command(after_help = "Examples:\n  arqon app promote search@2\n  \
         arqon app promote search@2 --canary 5%\n  \
         arqon app promote search@2 --if 'rank.jobs:data.changed_rate < 0.01' --without-replay mail.jobs\n\n\
-        Each queue's evidence is its newest replay on that version. A pipeline replay counts for all the\n\
+        Each queue is checked by its newest replay on that version. A pipeline replay counts for all the\n\
         queues that it ran, and is checked with the arguments for its source. The replaced version finishes the\n\
         pipelines that it has started.")]
     Promote(Box<promote::PromoteArgs>),
-    /// Abort a canary, or return to the version before
+    /// Abort a canary, or return to the previous version
     #[command(after_help = "Example: arqon app undo search@2\n\n\
         The open pipelines of the undone version continue on the live one, and the limits and\n\
         schedules that its tasks declare return to their earlier values.")]

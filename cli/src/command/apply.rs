@@ -18,7 +18,7 @@ use crate::{Failure, output};
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:\n  arqon apply -f production/bus --dry-run\n  arqon apply -f production/bus\n  \
     arqon apply -f production/bus --prune --yes\n\n\
-    The files declare the topics, schedules, circuits, policies, bindings, quota and operator versions of\n\
+    The files declare the topics, schedules, circuits, policies, bindings, quota and worker versions of\n\
     the token's tenant. Every change is checked before the first is made. `arqon export` writes such\n\
     files; see docs/operating/apply.md for their format.")]
 pub struct ApplyArgs {

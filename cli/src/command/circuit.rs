@@ -36,7 +36,7 @@ pub enum CircuitCommand {
     /// List the circuits of the token's tenant
     #[command(after_help = "Example: arqon circuit list --json")]
     List(ListArgs),
-    /// Show the progress of each edge (step) of a circuit, and what is blocking it
+    /// Show the progress of each edge of a circuit, and what is blocking it
     #[command(after_help = "Example: arqon circuit describe audio\n\n\
         LAG is the number of source events not yet processed. DERIVED and FAILED count events since the\n\
         current partition leaders took over. All three are unknown while a source partition has no reachable\n\

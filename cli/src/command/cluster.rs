@@ -68,8 +68,8 @@ pub enum ClusterCommand {
     /// Even out replicas, bytes and leaders across the nodes
     #[command(after_help = "Examples:\n  arqon cluster rebalance --dry-run\n  \
         arqon cluster rebalance --rate 100MiB --yes\n\n\
-        Shows the plan, asks, and waits until replicas and leaders have moved. If a rebalance is already\n\
-        running, waits for that one. Exits with 1 if moves were skipped or it was cancelled meanwhile.")]
+        Shows the plan, asks for confirmation, and waits until replicas and leaders have moved. If a rebalance is\n\
+        already running, waits for that one. Exits with 1 if moves were skipped or it was cancelled meanwhile.")]
     Rebalance(rebalance::RebalanceArgs),
     /// Move all replicas off a node
     #[command(after_help = "Example: arqon cluster decommission 2")]
@@ -92,11 +92,11 @@ pub enum ClusterCommand {
     Recover(RecoverArgs),
     /// Continue a partition that has lost its quorum from its surviving replica
     #[command(after_help = "Example: arqon cluster recover-partition demo.events --partition 1 --dry-run\n\n\
-        Says what may be lost, and asks. The rest of the cluster keeps running.")]
+        Shows what may be lost, and asks for confirmation. The rest of the cluster keeps running.")]
     RecoverPartition(recover_partition::RecoverPartitionArgs),
-    /// Confirm that the clocks are right after a jump or a long downtime, so that data expires by them again
+    /// Confirm that the clocks are right after a jump or a long downtime, so that expiry follows them again
     #[command(after_help = "Example: arqon cluster accept-time --dry-run\n\n\
-        Says how many events then expire, and asks. If the clocks are wrong, correct them instead.")]
+        Shows how many events will expire, and asks for confirmation. If the clocks are wrong, correct them instead.")]
     AcceptTime(accept_time::AcceptTimeArgs),
     /// Copy the whole running cluster, with all tenants' data, to a directory or a bucket
     #[command(after_help = "Example: arqon cluster backup --to s3://backups/2031-05-01 --key-file backup.key\n\n\

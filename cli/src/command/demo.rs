@@ -54,7 +54,7 @@ const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 #[derive(Clone, Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  arqon demo\n  arqon demo --jobs 2000 --input ./pictures --json\n  arqon demo --replay\n\n\
-    Starts three nodes, a Shield (WebSocket gateway), an HTTP worker and its shim on free loopback\n\
+    Starts three nodes, a Shield (WebSocket gateway), an HTTP service and its shim on free loopback\n\
     ports, and publishes the jobs over WebSocket. While jobs are leased, it kills a node and the shim\n\
     with SIGKILL and restarts them. It then reads the results from every replica. Exits with 0 only if\n\
     every job has exactly one result and that result is correct."

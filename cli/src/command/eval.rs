@@ -14,7 +14,7 @@ pub enum EvalCommand {
     /// Save a sample of a pipeline's history as an evaluation set
     #[command(after_help = "Examples:\n  arqon eval save evals/search --source chunk.jobs --from 7d --sample 5%\n  \
         arqon eval save evals/sound --circuit sound --limit-jobs 200\n\n\
-        The set has the inputs, results and artifacts of every step. Only read permission is needed.")]
+        The set has the inputs, results and artifacts of every job. Only read permission is needed.")]
     Save(Box<create::SaveArgs>),
     /// Create an evaluation set from a CSV or JSON Lines file of inputs and expected values
     #[command(after_help = "Example: arqon eval import labels.csv evals/spam --source classify.jobs\n\n\
@@ -24,7 +24,7 @@ pub enum EvalCommand {
     /// Run an evaluation set through local workers on a temporary bus, and compare the final results
     #[command(after_help = "Example: arqon eval run evals/search --junit eval.xml \\\n    \
         --worker 'python -m arqonbus worker search:app --replays only'\n\n\
-        Exits with 0 if the verdict is pass, with 3 if it is fail, and with 1 if it is inconclusive or the\n\
+        Exits with 0 if the comparison passes, with 3 if it fails, and with 1 if it is inconclusive or the\n\
         set cannot be run. ARQON_SERVER and ARQON_TOKEN are ignored. See docs/guides/evaluation-sets.md.")]
     Run(Box<run::RunArgs>),
 }

@@ -21,7 +21,7 @@ const RESPONSE_SIZE_MAX: usize = 64 << 10;
     Checks readiness unless --live or --may-stop is given. Exits with 0, or prints the reason and exits with 1.\n\
     A node's other problems, such as an expired certificate, are printed as warnings.")]
 pub struct HealthArgs {
-    /// Configuration file of the node, Shield or operator; supplies its admin address, TLS setting and token
+    /// Configuration file of the node, Shield or shim; supplies its admin address, TLS setting and token
     #[arg(long, value_name = "FILE", conflicts_with = "admin")]
     config: Option<PathBuf>,
     /// Admin address, as host:port or a URL; with a token, other hosts are reached over TLS unless it says http://

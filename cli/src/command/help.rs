@@ -1,16 +1,17 @@
-//! The top-level help, which lists the commands by purpose. Clap has only one heading for all of them.
+//! The top-level help, which groups the commands by what a user wants to do. Clap has only one heading for all of them.
 
 use std::fmt::Write;
 
 use clap::Command;
 
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Getting started", &["demo", "up", "completions"]),
-    ("Events", &["topic", "schema", "publish", "consume", "group", "circuit", "artifact", "trace"]),
-    ("Jobs", &["work", "operator", "job", "queue", "schedule", "dead", "replay", "eval", "app"]),
-    ("Servers", &["node", "shield", "console"]),
-    ("Operations", &["cluster", "apply", "export", "archive", "health", "doctor", "log"]),
-    ("Access control", &["token", "overseer", "tenant", "quota", "audit"]),
+    ("Get started", &["demo", "up", "completions"]),
+    ("Run jobs", &["job", "queue", "dead", "schedule", "work", "operator", "artifact"]),
+    ("Release a new version", &["app", "eval", "replay"]),
+    ("Publish and read events", &["topic", "publish", "consume", "group", "schema", "circuit", "trace"]),
+    ("Run servers", &["node", "shield", "console"]),
+    ("Administer a cluster", &["cluster", "health", "apply", "export", "archive", "doctor", "log"]),
+    ("Control access", &["token", "overseer", "tenant", "quota", "audit"]),
 ];
 
 /// Replaces the list of subcommands in the help of `root` with one list per group.

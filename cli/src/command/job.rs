@@ -34,7 +34,7 @@ pub enum JobCommand {
     /// Print a job's log
     #[command(after_help = "Example: arqon job logs demo.jobs/0/17 --follow\n\n\
         The log goes to standard output. Progress and the start of each attempt go to standard error.\n\n\
-        --follow continues with the jobs that it hands over to, and also prints each of those steps, the items that they \
+        --follow continues with the jobs that it hands over to. It also prints each of those jobs, the items that they \
         yield and the outcome to standard error. That needs permission to read their results; without it, only the job's \
         own log is followed. The exit code does not depend on the outcome.\n\n\
         With --json, the field `event` is report, step, item, restart or end.")]
@@ -54,13 +54,13 @@ pub enum JobCommand {
     /// Cancel a job: it is no longer delivered, and its result records the cancellation
     #[command(after_help = "Examples:\n  arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n  \
         arqon job cancel demo.jobs --id order-17\n\n\
-        If the job has handed over, this cancels its open steps and the members of their joins, except jobs that \
-        others may share. Fails if the job has already finished with another outcome.")]
+        If the job has handed over, this cancels the open jobs of its pipeline and the members of their joins, \
+        except jobs that others may share. Fails if the job has already finished with another outcome.")]
     Cancel(cancel::CancelArgs),
     /// Submit failed and dead-lettered jobs again
     #[command(after_help = "Examples:\n  arqon job retry demo.jobs --state failed --since 2h --yes\n  \
         arqon job retry demo.jobs/0/17\n\n\
-        Each becomes a new job. A pipeline resumes at its failed step, and a failed join at its failed members. \
+        Each becomes a new job. A pipeline resumes at its failed job, and a failed join at its failed members. \
         Repeating the command does not retry the same job twice.")]
     Retry(retry::RetryArgs),
 }

@@ -17,51 +17,51 @@ use crate::role::ConfigArgs;
 /// Subcommands of `arqon operator`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum OperatorCommand {
-    /// Run the HTTP shim: POST each job to an HTTP worker and publish the response
+    /// Run the HTTP shim: POST each job to an HTTP service and publish the response
     #[command(after_help = "Example: arqon operator http --config http-shim.toml")]
     Http(ConfigArgs),
     /// Run the gRPC shim: call a gRPC method for each job and publish the response
     #[command(after_help = "Example: arqon operator grpc --config grpc-shim.toml")]
     Grpc(ConfigArgs),
-    /// List registered operators
+    /// List registered workers
     #[command(after_help = "Example: arqon operator list --json")]
     List(ListArgs),
-    /// Follow the tenant's operators: registrations, changes of health, stops and resumes
+    /// Follow the tenant's workers: registrations, changes of health, stops and resumes
     #[command(after_help = "Example: arqon operator watch --json\n\n\
-        It starts with the operators that are known, and checks for changes twice a second.")]
+        It first lists the known workers, and checks for changes twice a second.")]
     Watch(watch::WatchArgs),
-    /// Show the stage, jobs, errors, latency and SLO state of each operator version
+    /// Show the stage, jobs, errors, latency and SLO state of each worker version
     #[command(after_help = "Examples:\n  arqon operator describe\n  arqon operator describe genesis@2 --since 10m\n\n\
         The figures cover live jobs, and are read from the results topics. Errors are failed and dead-lettered\n\
         jobs. Latency is the run time of the attempt that produced the result, without time in the queue.")]
     Describe(describe::DescribeArgs),
-    /// Measure and record the throughput, latency and errors of an operator version
+    /// Measure and record the throughput, latency and errors of a worker version
     #[command(after_help = "Examples:\n  arqon operator load-test genesis@2\n  \
         arqon operator load-test genesis@2 --jobs samples.jsonl --count 5000\n\n\
         The test is a replay, so a worker of the version must be running and accept replays. Without --allow-effects,\n\
         it must also declare replay_safe.\n\
         Samples go only to that version, and are never written to the queue. The exit code is 1 if no job succeeds.")]
     LoadTest(load_test::LoadTestArgs),
-    /// Approve an operator version for staging or production
+    /// Approve a worker version for staging or production
     #[command(
         after_help = "Example: arqon operator approve genesis@2 --stage production --slo-success 99.9% --slo-latency 2s\n\n\
         Production requires a load test, an SLO, a quota for the tenant and a policy on the queue. With\n\
         auth.require_approval, live jobs go only to workers whose token has execute:TYPE@VERSION for such a version."
     )]
     Approve(approve::ApproveArgs),
-    /// Withdraw the approval of an operator version
+    /// Withdraw the approval of a worker version
     #[command(after_help = "Example: arqon operator withdraw genesis@2\n\n\
         With auth.require_approval, its workers get no more live jobs and may not fire. Running jobs may finish.")]
     Withdraw(approve::WithdrawArgs),
-    /// Stop an operator type, a rig or all rigs: no job starts and no hardware fires
+    /// Stop a worker type, a rig or all rigs: no job starts and no hardware fires
     #[command(
         after_help = "Examples:\n  arqon operator stop nvm --now --reason \"smoke in the lab\"\n  arqon operator stop helios\n  \
         arqon operator stop lamp.jobs --now\n  arqon operator stop --all-rigs --now\n\n\
-        The stop holds until `arqon operator resume`, also over restarts. With --now, the exit code is 0 only if\n\
+        The stop holds until `arqon operator resume`, even across restarts. With --now, the exit code is 0 only if\n\
         the log shows that every pulse has ended. Otherwise the stop is unconfirmed: check the hardware."
     )]
     Stop(stop::StopArgs),
-    /// Lift a stop
+    /// Resume a worker type or rig after `arqon operator stop`
     #[command(after_help = "Example: arqon operator resume nvm")]
     Resume(stop::TypeArgs),
 }

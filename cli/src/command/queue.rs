@@ -28,13 +28,14 @@ pub enum QueueCommand {
     /// Set or show a queue's concurrency and rate limits, fairness and payload size
     #[command(after_help = "Examples:\n  arqon queue set demo.jobs --concurrency 8 --key-rate 10/s --fair\n  \
         arqon queue set demo.jobs --concurrency none\n\n\
-        Settings that are not given stay unchanged. Limits apply to each worker group plus all replays.")]
+        Settings that are not given stay unchanged. Each limit applies to each worker group separately,\n\
+        and the jobs of all replays count towards it.")]
     Set(settings::SetArgs),
     /// Show or set what the hardware of an exclusive queue may use
     #[command(
         after_help = "Examples:\n  arqon queue budget nvm.jobs\n  arqon queue budget nvm.jobs --runs 1000 --joules 50 --seconds 2h\n  \
         arqon queue budget nvm.jobs --reset\n\n\
-        A job waits while its worst case exceeds what is left, and fails if that exceeds the whole limit."
+        A job waits while its worst case exceeds the remaining budget, and fails if it exceeds the whole budget."
     )]
     Budget(budget::BudgetArgs),
     /// State that the hardware of an exclusive queue is off, which closes its open pulses

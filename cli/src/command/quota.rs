@@ -9,7 +9,7 @@ use crate::{Failure, output};
 /// Subcommands of `arqon quota`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum QuotaCommand {
-    /// Change limits of a tenant; those that are not named are kept
+    /// Change the limits of a tenant; those that are not given stay unchanged
     #[command(after_help = "Examples:\n  \
         arqon quota set --tenant acme --partitions 100 --stored-bytes 50GiB --publish-events 5000\n  \
         arqon quota set --tenant acme --publish-events none\n\n\

@@ -30,7 +30,7 @@ use crate::Failure;
 /// Subcommands of `arqon replay`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum ReplayCommand {
-    /// Replay past jobs on one version of an operator
+    /// Replay past jobs on one version of a worker
     #[command(after_help = "Examples:\n  arqon replay start --source genesis.jobs --operator genesis@2 --from 3d\n  \
         arqon replay start --source genesis.jobs --operator genesis@2 --sample 5% --baseline --wait\n  \
         arqon replay start --source chunk.jobs --pipeline --operator chunk@2\n  \
@@ -63,7 +63,7 @@ pub enum ReplayCommand {
     #[command(after_help = "Examples:\n  arqon replay diff genesis-2-1 --rules compare.toml\n  \
         arqon replay diff genesis-2-1 --html > diff.html\n  \
         arqon replay diff genesis-2-1 --json-lines > jobs.jsonl\n\n\
-        Exits with 0 if the verdict is pass, with 3 if it is fail (results differ), and with 1 if it is\n\
+        Exits with 0 if the comparison passes, with 3 if it fails (results differ), and with 1 if it is\n\
         inconclusive. See docs/guides/replay-compare.md for the rules file.")]
     Diff(DiffArgs),
     /// Promote the new version if the comparison passes
@@ -71,10 +71,9 @@ pub enum ReplayCommand {
         arqon replay promote genesis-2-1 --retire 1 --if 'data.newly_failing == 0 && data.changed_rate < 0.01' --min-jobs 1000\n  \
         arqon replay promote genesis-2-1 --canary 5%\n  \
         arqon replay promote genesis-2-1 --undo\n\n\
-        Without --if, the verdict must be pass. Failed or inconclusive noise tests, and newly failing, missing,\n\
-        skipped or unreadable jobs block the promotion unless --if sets a limit for them; the error shows\n\
-        such a condition. Retired versions receive no new jobs but may finish those they have\n\
-        leased.")]
+        The comparison must pass, unless --accept names each of its findings or --if limits them; a refusal\n\
+        shows what to pass. Retired versions receive no new jobs but may finish those they have leased.\n\
+        For the workers of an app, use `arqon app release`.")]
     Promote(Box<PromoteArgs>),
     /// Repeat a replay from its manifest
     #[command(

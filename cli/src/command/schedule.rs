@@ -17,10 +17,10 @@ pub enum ScheduleCommand {
         arqon schedule set poll --topic feeds.jobs --cron '*/10 * * * * *' --catch-up none\n\n\
         Each job has the headers arqonbus-schedule (the name) and arqonbus-schedule-ms (the time that matched).")]
     Set(Box<set::SetArgs>),
-    /// List schedules with their last and next firings
+    /// List schedules with their last and next runs
     #[command(after_help = "Example: arqon schedule list")]
     List(ListArgs),
-    /// Stop a schedule from firing; the firings that it misses are not made up
+    /// Pause a schedule; the runs that it misses are not made up
     #[command(after_help = "Example: arqon schedule pause nightly")]
     Pause(NameArgs),
     /// Resume a paused schedule

@@ -17,7 +17,7 @@ pub enum SchemaCommand {
     /// Add a named JSON Schema to a topic, which then refuses events that fit none of its schemas
     #[command(after_help = "Example: arqon schema add embed.jobs acme.embed.job.v1 job.schema.json --dry-run\n\n\
         An event is checked against the schema that it names, or else against the topic's first. A name keeps its\n\
-        definition for good, so give each new version a new name.")]
+        definition permanently, so give each new version a new name.")]
     Add(AddArgs),
     /// Remove a schema from a topic; without any, the topic accepts all events
     #[command(after_help = "Example: arqon schema remove embed.jobs acme.embed.job.v1")]

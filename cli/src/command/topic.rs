@@ -51,12 +51,12 @@ pub enum TopicCommand {
     #[command(after_help = "Examples:\n  arqon topic alter demo.events --retention 30d --partitions 6\n  \
         arqon topic alter demo.jobs --replication 5 --dry-run\n  arqon topic alter demo.jobs --spread-keys")]
     Alter(AlterArgs),
-    /// Delete old events; a batch, or without strict retention a segment, is only deleted whole
+    /// Delete old events, in whole batches; without strict retention, in whole segments
     #[command(
         after_help = "Examples: arqon topic trim demo.events --before-time 36h\n          arqon topic trim demo.events --partition 0 --before 120000"
     )]
     Trim(TrimArgs),
-    /// Remove the replaced events of a compacted topic now, and wait for that
+    /// Compact a topic now, and wait until its replaced events are removed
     #[command(after_help = "Example: arqon topic compact demo.devices\n\n\
         Fails if a circuit or the compaction lag keeps the pass from covering all earlier events.")]
     Compact(CompactArgs),
@@ -65,7 +65,7 @@ pub enum TopicCommand {
     Backup(BackupArgs),
     /// Create a topic from a backup; if interrupted, run the command again
     #[command(after_help = "Example: arqon topic restore ./demo.events-backup --as demo.restored\n\n\
-        Schedules are restored paused. So is an exclusive queue, whose jobs are restored as expired if they may have fired.\n\
+        Schedules and exclusive queues are restored paused. Jobs that may have fired are restored as expired.\n\
         To bring a deleted topic back from the cluster's own backups, use `arqon topic undelete`.")]
     Restore(RestoreArgs),
     /// Delete a topic and all its events

@@ -41,7 +41,7 @@ pub struct TraceArgs {
     /// Show only the events derived from it
     #[arg(long, conflicts_with = "operator")]
     down: bool,
-    /// Trace all results of this operator (ID or type, and optional version) instead of one event
+    /// Trace all results of this worker (ID or type, and optional version) instead of one event
     #[arg(long, value_name = "OPERATOR[@VERSION]", conflicts_with = "event")]
     operator: Option<String>,
     /// Find the results that were measured with this calibration, and everything derived from them
@@ -50,7 +50,7 @@ pub struct TraceArgs {
     /// Likewise, for the instrument with this serial number
     #[arg(long, value_name = "SERIAL", group = "provenance", value_parser = NonEmptyStringValueParser::new())]
     instrument: Option<String>,
-    /// Likewise, for this commit of the operator's code, exactly as the results state it
+    /// Likewise, for this commit of the worker's code, exactly as the results state it
     #[arg(long, value_name = "COMMIT", group = "provenance", value_parser = NonEmptyStringValueParser::new())]
     commit: Option<String>,
     /// Look for those results only in this topic; may be repeated [default: all results topics]

@@ -62,9 +62,10 @@ const LINGER_DEFAULT: Duration = Duration::from_millis(100);
     exclusive or allows only one. A second signal kills them. When a command is\n\
     terminated, including by --timeout or `job cancel`, it and all its child processes receive SIGTERM,\n\
     then SIGKILL 5 s later, or 0.25 s later if the worker has died. A process started with setsid is exempt.\n\n\
-    On an exclusive queue, the worker registers as an operator, which requires execute:TYPE. Each command\n\
-    reserves one run and --timeout, or the time that the budget has left, and is charged the time that it\n\
-    took. If it fails, its job ends with EFFECT_UNKNOWN, and is retried only if its payload has\n\
+    On an exclusive queue, the worker registers its type, which requires execute:TYPE. Each command reserves\n\
+    one run and its --timeout from the queue's budget, or the remaining time if that is less. It is then\n\
+    charged the time that it took.\n\n\
+    If such a command fails, its job ends with EFFECT_UNKNOWN, and is retried only if its payload has\n\
     \"repeatable\": true. After an emergency stop or a lost lease, or if the worker dies or freezes, the\n\
     command receives SIGTERM, and SIGKILL within 0.5 s. A command that is killed, dies of a signal or\n\
     leaves processes behind may have left the hardware on, so its pulse stays open until --silence\n\
@@ -136,20 +137,21 @@ pub struct WorkArgs {
     /// Commit of the command's code, to state in each result
     #[arg(long, value_name = "COMMIT", value_parser = parse_provenance)]
     commit: Option<String>,
-    /// On an exclusive queue: the type for `arqon operator stop` [default: the first part of the topic's name]
+    /// On an exclusive queue: the worker type for `arqon operator stop` [default: the first part of the topic's name]
     #[arg(long, value_name = "TYPE")]
     operator_type: Option<String>,
     /// On an exclusive queue: command that switches the device off, and exits with 0 only if it is off. Runs when a job's
     /// command is interrupted or fails, and when any worker has left a pulse open
     #[arg(long, value_name = "COMMAND", value_parser = parse_command)]
     silence: Option<String>,
-    /// Register as this operator version, so that it can be load-tested, approved and stopped
+    /// Register as this worker type and version, so that it can be load-tested, approved and stopped
     #[arg(long, value_name = "TYPE@VERSION", conflicts_with = "operator_type")]
     operator: Option<VersionName>,
-    /// Release that operator together with this app, whose version it has
+    /// Release the worker as part of this app; the version in --operator is then the app's version
     #[arg(long, value_name = "NAME", requires = "operator", value_parser = super::app::parse_name)]
     app: Option<String>,
-    /// Accept the jobs of replays and load tests of that version [default: also with --replay-safe, otherwise no]
+    /// Accept the jobs of replays and load tests of the version in --operator [default: also with --replay-safe,
+    /// otherwise no]
     #[arg(long, value_name = "WHEN", value_enum, requires = "operator")]
     replays: Option<operator::ReplayMode>,
     /// Promise that the command has no external side effects, and drives no hardware, while ARQON_JOB_EFFECTS is 0.

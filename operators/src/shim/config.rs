@@ -37,7 +37,7 @@ pub struct ShimConfig {
     pub token_file: Option<PathBuf>,
     /// Name of this shim in results and listings. Replicas may share it.
     pub operator_id: String,
-    /// What this operator does, such as `embedder`. Any name.
+    /// The worker type: any name for what it does, such as `embedder`.
     pub operator_type: String,
     /// Version of the worker, stamped on every result.
     pub version: String,
@@ -54,19 +54,19 @@ pub struct ShimConfig {
     pub jobs_topic: String,
     /// The topic for results. Default: the results topic of `jobs_topic`.
     pub results_topic: Option<String>,
-    /// The consumer group. Default: the operator type.
+    /// The worker group. Default: the worker type.
     pub group: Option<String>,
     /// Expected job schema. A job with a different schema fails. Default: `arqonbus.TYPE.job.v1`.
     pub job_schema: Option<String>,
     /// Schema of results. Default: `arqonbus.TYPE.result.v1`.
     pub result_schema: Option<String>,
-    /// The result field that holds the worker's response. Default: `seed` for genesis, otherwise `result`.
+    /// The result field that holds the service's response. Default: `seed` for genesis, otherwise `result`.
     pub result_field: Option<String>,
-    /// The worker's address: the URL to post jobs to for HTTP, `http://host:port` for gRPC.
+    /// The service's address: the URL to post jobs to for HTTP, `http://host:port` for gRPC.
     pub url: String,
-    /// File with the CA that signed the worker's certificate (PEM). Default: the system trust store.
+    /// File with the CA that signed the service's certificate (PEM). Default: the system trust store.
     pub worker_ca_file: Option<PathBuf>,
-    /// A file with the certificate chain that the shim presents to the worker (PEM); read again when it changes.
+    /// A file with the certificate chain that the shim presents to the service (PEM); read again when it changes.
     pub worker_cert_file: Option<PathBuf>,
     /// A file with the private key of `worker_cert_file` (PEM).
     pub worker_key_file: Option<PathBuf>,
@@ -79,19 +79,19 @@ pub struct ShimConfig {
     /// Names of event headers that are passed on as headers of the request.
     #[serde(default)]
     pub pass_headers: Vec<String>,
-    /// Statuses that fail a job at once, although by default they mean that the worker is unavailable.
+    /// Statuses that fail a job at once, although by default they mean that the service is unavailable.
     #[serde(default)]
     pub final_statuses: Vec<FinalStatus>,
-    /// Timeout for the worker's response, including the whole body.
+    /// Timeout for the service's response, including the whole body.
     #[serde(default = "timeout_ms", deserialize_with = "quantity::millis")]
     pub timeout_ms: u64,
-    /// Maximum response size. At most 1 MiB applies unless the queue has large payloads.
+    /// Maximum response size. Unless the queue has large payloads, it is capped at 1 MiB.
     #[serde(default = "max_response_bytes", deserialize_with = "quantity::bytes")]
     pub max_response_bytes: usize,
     /// Connection retries before a job returns to its queue.
     #[serde(default = "retries")]
     pub retries: u32,
-    /// Redelivery delay after a job's first attempt when the worker is unreachable. It doubles with each further
+    /// Redelivery delay after a job's first attempt when the service is unreachable. It doubles with each further
     /// attempt, up to 32 times this value.
     #[serde(default = "down_delay_ms", deserialize_with = "quantity::millis")]
     pub down_delay_ms: u32,
@@ -107,7 +107,7 @@ pub struct ShimConfig {
     /// Whether jobs of replays are taken: `no`, `also`, or `only` until this version is promoted. Default: `also` with
     /// `replay_safe`, otherwise `no`.
     pub replays: Option<ReplayMode>,
-    /// Declares that the worker has no side effects, so jobs of any replay may be sent to it.
+    /// Declares that the service has no side effects, so jobs of any replay may be sent to it.
     #[serde(default)]
     pub replay_safe: bool,
     /// `ip:port` for `/metrics`, `/healthz` and `/readyz`; none when absent. On a non-loopback address, metrics require TLS
@@ -373,7 +373,7 @@ impl ShimConfig {
         self.result_schema.clone().unwrap_or_else(|| format!("arqonbus.{}.result.v1", self.operator_type))
     }
 
-    /// The result field that holds the worker's response.
+    /// The result field that holds the service's response.
     #[must_use]
     pub fn result_field(&self) -> &str {
         let default = if self.operator_type == "genesis" { "seed" } else { "result" };

@@ -261,7 +261,7 @@ pub struct Auth {
     /// `subscribe:` is enough to lease jobs and write their results. Default: `true`.
     #[serde(default = "strict_permissions_default")]
     pub strict_permissions: bool,
-    /// Gives live jobs only to workers whose token names an approved operator version exactly (`execute:TYPE@VERSION`).
+    /// Gives live jobs only to workers whose token names an approved worker version exactly (`execute:TYPE@VERSION`).
     /// All nodes enforce it as long as any node has it. Default: `false`.
     #[serde(default)]
     pub require_approval: bool,

@@ -12,7 +12,7 @@ use crate::command::replay::ScoreArgs;
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct CheckArgs {
     /// Promote only if the comparison of each queue, or of QUEUE, satisfies this expression; repeatable [default: the
-    /// verdict is pass]
+    /// comparison must pass]
     #[arg(long = "if", value_name = "[QUEUE:]EXPRESSION")]
     conditions: Vec<String>,
     /// TOML file of comparison rules; repeatable [default: every difference counts]
@@ -21,7 +21,7 @@ pub(super) struct CheckArgs {
     /// Promote only if at least N jobs of the queue succeeded in both versions; repeatable [default: 1]
     #[arg(long, value_name = "[QUEUE:]N")]
     min_jobs: Vec<String>,
-    /// Worker group that produced the original results; repeatable [default: that of the queue's operator]
+    /// Worker group that produced the original results; repeatable [default: that of the queue's worker]
     #[arg(long, value_name = "[QUEUE:]NAME")]
     group: Vec<String>,
     #[command(flatten)]

@@ -48,7 +48,7 @@ pub struct ReleaseArgs {
     /// How long to wait, after the promotion, until the old workers can stop
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     wait: Duration,
-    /// Run the checks that need no replay, list the steps, and change nothing
+    /// Run the checks that need no replay, list what would run, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

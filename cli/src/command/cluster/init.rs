@@ -56,8 +56,8 @@ pub struct InitArgs {
     /// Directory to write; must be new or empty
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Keep the hosts, edited configurations, CA, keys and secrets of an earlier run in DIR: renews certificates and
-    /// tokens, and adds each --host with the settings of the others
+    /// Start from the output of an earlier run in DIR, and keep its hosts, edited configurations, CA, keys and secrets.
+    /// This renews the certificates and tokens, and adds each --host with the settings of the others
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
     /// Node whose settings each --host gets [default: the first, if all agree on the safety settings]

@@ -11,7 +11,7 @@ use crate::{Failure, confirm};
 pub struct RecoverPartitionArgs {
     #[command(flatten)]
     partition: PartitionArgs,
-    /// Comma-separated IDs of nodes that do not respond, and whose replicas of this partition are lost for good
+    /// Comma-separated IDs of nodes that do not respond, and whose replicas of this partition are permanently lost
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     lost: Vec<u64>,
     /// Show what may be lost, and change nothing

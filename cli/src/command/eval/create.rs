@@ -45,7 +45,7 @@ pub struct SaveArgs {
     /// Worker group whose results are saved, where several groups have results
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// Queue, task or operator that `arqon eval run` must never run; repeatable
+    /// Queue, task or worker that `arqon eval run` must never run; repeatable
     #[arg(long, value_name = "STEP")]
     recorded: Vec<String>,
     /// CSV or JSON Lines file of expected values, with the column job_id or id
@@ -66,7 +66,7 @@ pub struct ImportArgs {
     /// Directory to create
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Queue of the pipeline's first step, e.g. classify.jobs
+    /// Queue at which the pipeline starts, e.g. classify.jobs
     #[arg(long, value_name = "QUEUE")]
     source: String,
     /// Schema name of the jobs, if the workers require one

@@ -40,17 +40,17 @@ pub struct RunArgs {
     /// How long to wait for the workers to start
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
     worker_timeout: Duration,
-    /// Operator to wait for and run; repeatable [default: for each step, the only version that accepts replays]
+    /// Worker to wait for and run; repeatable [default: for each queue, the only version that accepts replays]
     #[arg(long = "operator", value_name = "[QUEUE=]NAME[@VERSION]")]
     operators: Vec<String>,
-    /// Use the recorded results of this queue, task or operator instead of running it; repeatable
+    /// Use the recorded results of this queue, task or worker instead of running it; repeatable
     #[arg(long, value_name = "STEP")]
     recorded: Vec<String>,
     /// Also run the recorded version, to measure how much its results vary; start it with another --worker
     #[arg(long)]
     baseline: bool,
-    /// Allow external side effects, such as email or payments; steps with recorded results, such as tasks with
-    /// replay_safe=False, still do not run
+    /// Allow external side effects, such as email or payments; tasks whose recorded results are used, such as those
+    /// with replay_safe=False, still do not run
     #[arg(long)]
     allow_effects: bool,
     /// TOML file of comparison rules [default: every difference counts]

@@ -22,7 +22,7 @@ pub(super) struct FilterArgs {
     /// The job's key
     #[arg(long)]
     key: Option<String>,
-    /// The worker or operator ID that runs the job; with an outcome in --state, the operator ID in its result
+    /// Name or operator_id of the worker that runs the job; with an outcome in --state, the operator_id in its result
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     worker: Option<String>,
     /// Submitted at or after this time, e.g. 2h (ago) or 2031-05-01T12:00:00Z

@@ -27,7 +27,7 @@ pub struct ListArgs {
     /// List the pipelines of all queues of this app, each as the job that started it
     #[arg(long, value_name = "NAME", conflicts_with_all = ["topic", "cursor", "pipeline"])]
     app: Option<String>,
-    /// The most jobs to list
+    /// Maximum number of jobs to list
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(JOB_LIST_COUNT_MAX)))]
     limit: u32,
     /// Continue where an earlier listing with the same filters ended

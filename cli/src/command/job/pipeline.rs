@@ -10,7 +10,7 @@ use crate::{Failure, output};
 /// Whether a command goes by a job's last step.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct PipelineArgs {
-    /// Go by the last step of a job that has handed over; false looks only at the job itself [default: true]
+    /// If a job has handed over, use the last job of its pipeline; false uses only the job itself [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pipeline: Option<bool>,
 }

@@ -32,8 +32,8 @@ pub struct RetryArgs {
     /// Run the retries on their app's live version or canary, instead of the version that started their pipeline
     #[arg(long)]
     live: bool,
-    /// Which finished recorded steps run again: the replay_safe ones; all, which repeats their side effects; or none, which
-    /// also restores the checkpoint
+    /// Which finished recorded steps run again: `safe` for the replay_safe ones; `all`, which repeats their side
+    /// effects; or `none`, which also restores the checkpoint
     #[arg(long, value_name = "safe|all|none", default_value = "safe")]
     rerun_steps: RerunSteps,
     #[command(flatten)]

@@ -18,7 +18,7 @@ const LATENCY_PPM_DEFAULT: u32 = 990_000;
 /// Arguments of `arqon operator approve`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ApproveArgs {
-    /// Operator type and version, e.g. genesis@2
+    /// Worker type and version, e.g. genesis@2
     #[arg(value_name = "TYPE@VERSION")]
     operator: VersionName,
     /// Stage to approve the version for
@@ -49,7 +49,7 @@ enum ApprovedStage {
 /// Arguments of `arqon operator withdraw`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct WithdrawArgs {
-    /// Operator type and version, e.g. genesis@2
+    /// Worker type and version, e.g. genesis@2
     #[arg(value_name = "TYPE@VERSION")]
     operator: VersionName,
     /// Also delete the version's SLO and load-test record

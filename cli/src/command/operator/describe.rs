@@ -14,7 +14,7 @@ use crate::{Failure, output, progress};
 /// Arguments of `arqon operator describe`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DescribeArgs {
-    /// Operator type, or one version of it [default: all types]
+    /// Worker type, or one version of it [default: all types]
     #[arg(value_name = "TYPE[@VERSION]", value_parser = parse_selection)]
     operator: Option<String>,
     /// Start of the window for jobs, errors and latency: a duration ago, or a timestamp

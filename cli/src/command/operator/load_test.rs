@@ -29,7 +29,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Arguments of `arqon operator load-test`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LoadTestArgs {
-    /// Operator type and version, e.g. genesis@2
+    /// Worker type and version, e.g. genesis@2
     #[arg(value_name = "TYPE@VERSION")]
     operator: VersionName,
     /// Queue to test on [default: the one from which the version's workers accept replays]
@@ -51,7 +51,8 @@ pub struct LoadTestArgs {
     /// Run the samples even if the queue has past jobs
     #[arg(long, requires = "jobs")]
     samples_only: bool,
-    /// Record the test of an app's task even if jobs hand over; later steps are not tested, so the outcome is unknown
+    /// Record the test of an app's task even if its jobs hand over. The later tasks do not run, so the outcome of the
+    /// pipeline is unknown
     #[arg(long)]
     step_only: bool,
     /// Allow external side effects, such as email or payments; a job that hands over then starts a live job

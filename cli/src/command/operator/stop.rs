@@ -24,7 +24,7 @@ pub struct StopArgs {
     /// Emergency stop: also interrupt pulses in progress, and wait for evidence that they have ended
     #[arg(long)]
     now: bool,
-    /// Why; shown by `arqon operator list`
+    /// Reason for the stop, shown by `arqon operator list`
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
 }
@@ -32,7 +32,7 @@ pub struct StopArgs {
 /// Which operators or rigs.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TypeArgs {
-    /// Operator type, as in `arqon operator list`, or an exclusive queue
+    /// Worker type, as in `arqon operator list`, or an exclusive queue
     #[arg(value_name = "TYPE|QUEUE", required_unless_present = "all_rigs")]
     name: Option<String>,
     /// All exclusive queues of the tenant, including future ones

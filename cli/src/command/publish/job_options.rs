@@ -33,7 +33,8 @@ pub(super) struct JobOptions {
     /// Wait for the results and print them in input order
     #[arg(long)]
     pub(super) wait: bool,
-    /// With --wait: wait for the last step of a job that hands over; false prints its reference [default: true]
+    /// With --wait: if a job hands over, wait for the last job of its pipeline; false prints the reference to the next
+    /// job instead [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "wait")]
     pipeline: Option<bool>,
     /// With --wait: timeout for each job, measured from when it is written [default: none]
@@ -53,7 +54,7 @@ pub(in crate::command) struct DeliveryOptions {
     /// Comma-separated labels that the worker must have, e.g. gpu,model=llama-3; repeatable
     #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label)]
     needs: Vec<String>,
-    /// Hardware profile that the worker's operator must have; the same as one more label in --needs
+    /// Hardware profile that the worker must have; the same as one more label in --needs
     #[arg(long, value_name = "PROFILE", value_parser = parse_label)]
     hardware_profile: Option<String>,
     /// Jobs with different fairness keys take turns, so that one key's backlog does not delay the others

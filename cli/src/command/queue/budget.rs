@@ -19,10 +19,10 @@ pub struct BudgetArgs {
     /// Limit the energy, or `none`
     #[arg(long, value_name = "JOULES", value_parser = parse_micros, allow_hyphen_values = true)]
     joules: Option<u64>,
-    /// Limit the time of use, in seconds or such as 2h, or `none`
+    /// Limit the time of use: seconds, a duration such as 2h, or `none`
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, allow_hyphen_values = true)]
     seconds: Option<u64>,
-    /// Forget what has been spent
+    /// Reset the amounts spent to zero
     #[arg(long)]
     reset: bool,
     #[command(flatten)]

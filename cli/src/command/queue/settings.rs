@@ -15,10 +15,10 @@ use crate::{Failure, change, files, output};
 pub struct SetArgs {
     /// Name of the jobs topic
     topic: String,
-    /// The most jobs that each worker group runs at a time, or `none`
+    /// Maximum number of jobs that each worker group runs at a time, or `none`
     #[arg(long, value_name = "COUNT", value_parser = parse_concurrency)]
     concurrency: Option<u32>,
-    /// The most jobs that each worker group starts per period, e.g. 10/s, 500/h or 3/10s, or `none`
+    /// Maximum number of jobs that each worker group starts per period, e.g. 10/s, 500/h or 3/10s, or `none`
     #[arg(long, value_parser = parse_rate)]
     rate: Option<Rate>,
     /// Like --concurrency, for the jobs with one key

@@ -30,7 +30,7 @@ pub(crate) struct CanaryArgs {
     /// Roll the canary back if its mean score is worse than the old version's by more than X [default: 0.05]
     #[arg(long, value_name = "X", requires = "canary")]
     canary_not_worse_by: Option<f64>,
-    /// Apply these limits once the canary has run N jobs; an app's canary needs as many to complete [default: 10]
+    /// Apply these limits once the canary has run N jobs; an app's canary also needs N jobs to complete [default: 10]
     #[arg(long, value_name = "N", requires = "canary")]
     canary_min_jobs: Option<u64>,
     /// Roll the canary back if it has no workers for this long [default: 30s]

@@ -17,8 +17,7 @@ pub struct CompareArgs {
     /// TOML file of comparison rules [default: every difference counts]
     #[arg(long, value_name = "FILE")]
     pub rules: Option<PathBuf>,
-    /// Worker group that produced the original results [default: the group of the operators with the replay's type or
-    /// ID]
+    /// Worker group that produced the original results [default: the group of the workers with the replay's type or ID]
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
     #[command(flatten)]

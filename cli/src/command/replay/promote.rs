@@ -18,8 +18,8 @@ pub struct PromoteArgs {
     /// Version to retire, so that it receives no new jobs; repeatable
     #[arg(long = "retire", value_name = "VERSION", required_unless_present_any = ["undo", "canary"])]
     retires: Vec<String>,
-    /// Promote only if the comparison also satisfies this expression, e.g. 'data.changed_rate < 0.01'. It accepts what it
-    /// limits
+    /// Promote only if the comparison also satisfies this expression, e.g. 'data.changed_rate < 0.01'. Findings whose
+    /// figure it limits, here changed results, are then accepted
     #[arg(long = "if", value_name = "EXPRESSION")]
     condition: Option<String>,
     /// Promote only if at least N jobs succeeded in both versions [default: 1; required for a cancelled replay]
@@ -29,7 +29,7 @@ pub struct PromoteArgs {
     verdict: VerdictArgs,
     #[command(flatten)]
     trial: CanaryArgs,
-    /// Undo the canary or the last promotion of this operator on this topic
+    /// Undo the canary or the last promotion of this worker on this topic
     #[arg(long, conflicts_with_all = ["retires", "condition", "canary", "accept", "overrides"])]
     undo: bool,
     /// Print one JSON document
@@ -40,10 +40,10 @@ pub struct PromoteArgs {
 /// The arguments that let a version pass despite its findings.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct VerdictArgs {
-    /// Accept this finding, which a refusal names, for this version only; repeatable
+    /// Accept this finding for this version only; a refusal prints the names to use; repeatable
     #[arg(long, value_name = "NAME")]
     pub accept: Vec<String>,
-    /// Promote this version although it fails or was refused. It needs admin:operators, and is audited
+    /// Promote this version even if it fails or was refused. This needs admin:operators, and is audited
     #[arg(long = "override", value_name = "NAME@VERSION")]
     pub overrides: Option<String>,
 }

@@ -20,7 +20,7 @@ use crate::{Failure, confirm, output};
 pub struct RunArgs {
     /// Manifest file, or the TOPIC/PARTITION/OFFSET of a recorded manifest
     manifest: PathBuf,
-    /// Replay on this operator instead, by type or ID, e.g. genesis@3
+    /// Replay on this worker instead, by type or ID, e.g. genesis@3
     #[arg(long, value_name = "NAME[@VERSION]")]
     operator: Option<String>,
     /// Allow external side effects, such as email, payments or hardware, whatever the manifest says

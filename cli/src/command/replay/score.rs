@@ -43,7 +43,7 @@ pub struct ScoreArgs {
     /// The score is an error or a cost
     #[arg(long, requires = "scorer")]
     pub(crate) lower_is_better: bool,
-    /// The command scores the calls too, so --not-worse-by also accepts changed calls
+    /// Declare that --score-command also scores the calls, so that --not-worse-by also accepts changed calls
     #[arg(long, requires = "score_command")]
     pub(crate) score_calls: bool,
 }

@@ -17,8 +17,8 @@ pub struct StartArgs {
     /// Jobs topic to replay, e.g. genesis.jobs
     #[arg(long, value_name = "TOPIC", required_unless_present = "circuit")]
     source: Option<String>,
-    /// Operator to run the jobs, by type or ID, e.g. genesis@2; the version is optional if only one is running. In a
-    /// pipeline it is repeatable, may start with QUEUE=, and the other steps run on their recorded versions
+    /// Worker to run the jobs, by type or ID, e.g. genesis@2; the version is optional if only one is running. For a
+    /// pipeline, it is repeatable and may start with QUEUE=; the other queues run on their recorded versions
     #[arg(long, value_name = "NAME[@VERSION]", required = true)]
     operator: Vec<String>,
     /// Follow each job's handovers and joins to the end, and compare the final results
@@ -27,16 +27,16 @@ pub struct StartArgs {
     /// As --pipeline, and also follow the edges of this circuit; --source defaults to the circuit's source
     #[arg(long, value_name = "NAME")]
     circuit: Option<String>,
-    /// Do not run this queue, task or operator of the pipeline, and use its recorded results; repeatable
+    /// Do not run this queue, task or worker of the pipeline, and use its recorded results; repeatable
     #[arg(long, value_name = "STEP", requires = "steps")]
     recorded: Vec<String>,
-    /// Worker group whose recorded results count, where a step of the pipeline has several
+    /// Worker group whose recorded results are used, if a queue of the pipeline has several groups
     #[arg(long, value_name = "NAME", requires = "steps")]
     group: Option<String>,
     /// Seed of a pipeline's --sample [default: 0]
     #[arg(long, value_name = "N", requires_all = ["steps", "sample"])]
     seed: Option<u64>,
-    /// List the pipeline's steps and missing workers, and start nothing
+    /// List the pipeline's queues and missing workers, and start nothing
     #[arg(long, requires = "steps")]
     dry_run: bool,
     /// Start of the range: a timestamp (2026-01-31T12:00:00Z, or Unix seconds as @1798000000), a duration ago (3d), or
@@ -46,7 +46,7 @@ pub struct StartArgs {
     /// End of the range, in the same formats as --from [default: now]
     #[arg(long, value_name = "TIME|OFFSET", value_parser = parse_point)]
     to: Option<Point>,
-    /// Name of the replay [default: derived from the operator and version]
+    /// Name of the replay [default: derived from the worker's name and version]
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
     /// Replay only jobs that match this expression, e.g. 'data.width > 64'

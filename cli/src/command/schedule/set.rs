@@ -22,10 +22,10 @@ pub struct SetArgs {
     /// IANA time zone, e.g. Europe/Berlin [default: UTC]
     #[arg(long)]
     zone: Option<String>,
-    /// What a firing does while the previous job has not ended
+    /// What to do if a run is due while the previous job has not ended
     #[arg(long, value_enum, default_value = "skip")]
     overlap: Overlap,
-    /// Which missed firings are made up, for example after an outage
+    /// Which missed runs are made up, for example after an outage
     #[arg(long, value_enum, default_value = "latest")]
     catch_up: CatchUp,
     #[command(flatten)]

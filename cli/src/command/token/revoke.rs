@@ -70,8 +70,8 @@ pub struct RevokeArgs {
     /// With --subject: revoke only tokens issued up to this time [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_past_time, conflicts_with = "id")]
     before: Option<SystemTime>,
-    /// When the last of the tokens expires; the revocation is kept until then [default: for good, or until the list is
-    /// full and it is over 366 days old]
+    /// When the last of the tokens expires; the revocation is kept until then [default: indefinitely; a full list may
+    /// drop it after 366 days]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     expires: Option<SystemTime>,
     #[command(flatten)]

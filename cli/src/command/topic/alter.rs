@@ -43,8 +43,8 @@ pub struct AlterArgs {
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempts_max: Option<u32>,
-    /// Number of partitions; can only be increased. In a queue that has had jobs, keys and job ids keep to the earlier
-    /// partitions until --spread-keys
+    /// Number of partitions; can only be increased. If a queue has had jobs, those with a key or job id use only the
+    /// old partitions until you pass --spread-keys
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
     /// Let the keys and job ids of a queue use the partitions that were added to it; asks for confirmation
@@ -66,7 +66,8 @@ pub struct AlterArgs {
     /// Default compression of new events, which a producer may override: none, lz4 or zstd
     #[arg(long, value_name = "CODEC")]
     compression: Option<Compression>,
-    /// Largest payload of an events topic, which takes effect up to 3MiB; Kafka's max.message.bytes; 0 for the default
+    /// Largest payload of an events topic, like Kafka's max.message.bytes; values above 3MiB act as 3MiB; 0 for the
+    /// default
     #[arg(long, value_name = "SIZE", value_parser = parse_message_size)]
     max_message_size: Option<u32>,
     /// What to do with unprocessed jobs at a retention limit: `drop` deletes them, `keep` rejects new jobs if full

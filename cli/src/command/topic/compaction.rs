@@ -11,10 +11,10 @@ use crate::{Failure, output};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct CompactionArgs {
-    /// Compacted topic: the longest time between passes; 1d unless set
+    /// Compacted topic: the longest time between compaction passes; 1d unless set
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     compaction_delay: Option<Duration>,
-    /// Compacted topic: do not compact newer events; 0s unless set
+    /// Compacted topic: do not compact events newer than this; 0s unless set
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     compaction_lag: Option<Duration>,
     /// Compacted topic: how long a tombstone stays after its first pass; 1d unless set

@@ -49,7 +49,8 @@ pub struct CreateArgs {
     /// Default compression of new events, which a producer may override: none, lz4 or zstd
     #[arg(long, value_name = "CODEC")]
     compression: Option<Compression>,
-    /// Largest payload of an events topic, which takes effect up to 3MiB; Kafka's max.message.bytes [default: 1MiB]
+    /// Largest payload of an events topic, like Kafka's max.message.bytes; values above 3MiB act as 3MiB [default:
+    /// 1MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_message_size)]
     max_message_size: Option<u32>,
     /// Maximum attempts before a job is dead-lettered
@@ -62,7 +63,7 @@ pub struct CreateArgs {
     /// such a topic
     #[arg(long, value_name = "TOPIC", default_value = "", hide_default_value = true)]
     artifacts_of: String,
-    /// For hardware: lease one job at a time, over all groups and replays; the topic has one partition
+    /// For hardware: lease one job at a time, across all groups and replays; the topic has one partition
     #[arg(long)]
     exclusive: bool,
     /// Make the jobs questions for `arqon job answer`, whose answers must fit this JSON Schema; - for standard input

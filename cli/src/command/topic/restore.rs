@@ -24,8 +24,8 @@ pub struct RestoreArgs {
     /// Accept an incomplete backup; each partition is restored from its beginning up to where the backup stopped
     #[arg(long)]
     unfinished: bool,
-    /// Backup of an already restored queue whose jobs this queue's follow-ups wait for, and its new name if it was
-    /// restored with --as; repeatable
+    /// If this queue's joins wait for jobs of another, already restored queue: the backup of that queue, and its new
+    /// name if it was restored with --as; repeatable
     #[arg(long, value_name = "DIR[=NAME]")]
     joined: Vec<String>,
     /// Accept jobs whose artifacts or joined jobs are not in the backup; those that cannot run are restored as expired

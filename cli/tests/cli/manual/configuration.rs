@@ -10,6 +10,7 @@ const INTRODUCTION: &str = "
 Nodes, Shields and shims each read one TOML file. Unknown keys are errors, and relative paths are
 resolved from the file's directory. Durations are milliseconds or strings such as `\"10s\"`; sizes
 are bytes or strings such as `\"64MiB\"`. [staging/](../../staging/) has complete examples.
+A key is optional unless it is marked as required.
 ";
 
 // Configurations with only the required keys, so that all other fields have their defaults.
@@ -77,7 +78,8 @@ fn append_table(page: &mut String, heading: &str, file: &str, example: &dyn Debu
         let default = if is_optional { default_of(example, key) } else { "required".to_owned() };
         // Do not repeat what the second column says.
         let doc = if default.is_empty() { &doc } else { doc.split(" Default: ").next().unwrap() };
-        writeln!(page, "| `{key}` | {default} | {} |", doc.trim_end_matches(" Required.")).unwrap();
+        let doc = doc.trim_end_matches(" Required.").trim_end_matches(" Optional.").trim_end_matches(" Default: none.");
+        writeln!(page, "| `{key}` | {default} | {doc} |").unwrap();
     }
 }
 

@@ -114,7 +114,7 @@ fn the_metrics_reference_is_current() {
             .to_owned();
     append_table(&mut page, "Node", &scrape(&node.listen.admin));
     append_table(&mut page, "Shield", &scrape(&shield.admin));
-    append_table(&mut page, "Shims and Rust operators", &arqon_operators::Metrics::default().text());
+    append_table(&mut page, "Shims and Rust workers", &arqon_operators::Metrics::default().text());
     page += "\nPython workers report their [shared capacity](../guides/python-gpus.md#who-runs-next).\n";
     check_generated("metrics", "Metrics", "the output of `/metrics`", &page);
     cluster.stop();

@@ -6,10 +6,13 @@ use std::fmt::Write;
 use super::{check_generated, documented, read};
 use crate::running::{arqon, succeed};
 
-/// `arqon topic list` has each of the options below. Other commands omit those that they describe in the same words.
-const TYPICAL_COMMAND: [&str; 2] = ["topic", "list"];
+/// `arqon topic trim` has each of the options below. Other commands omit those that they describe in the same words.
+const TYPICAL_COMMAND: [&str; 2] = ["topic", "trim"];
 const GLOBAL_OPTIONS: [&str; 4] = ["--log-level", "--log-json", "--help", "--version"];
 const SHARED_OPTIONS: [&str; 5] = ["--server", "--token-file", "--ca", "--control", "--json"];
+const DELETION_OPTIONS: [&str; 2] = ["--dry-run", "--yes"];
+/// A section links to an earlier one only if that saves at least this many words.
+const LINKED_WORD_COUNT_MIN: usize = 25;
 
 /// The help of `command`. It ends with an empty line, so that every option does.
 fn help_of(command: &[&str]) -> String {
@@ -18,65 +21,162 @@ fn help_of(command: &[&str]) -> String {
     lines.join("\n") + "\n\n"
 }
 
-/// The lines of `help` that name and describe `option`.
-fn entry_of(help: &str, option: &str) -> String {
-    let is_description = |line: &str| line == "\n" || line.starts_with("          ");
-    let is_name = |line: &str| !is_description(line) && line.split_whitespace().take(2).any(|word| word == option);
-    let mut lines = help.split_inclusive('\n').skip_while(|line| !is_name(line));
-    let name = lines.next().unwrap_or_else(|| panic!("{option} is not in:\n{help}"));
-    let description: String = lines.take_while(|line| is_description(line)).collect();
-    format!("{name}{description}")
+/// An option in the help of a command.
+#[derive(Clone, PartialEq)]
+struct Entry {
+    flag: String,
+    /// The lines that name and describe it.
+    text: String,
 }
 
-/// Appends the help of `command` and of its subcommands, without the options that they share with `typical_help`.
-fn append_help(page: &mut String, command: &[&str], typical_help: &str) {
-    let mut help = help_of(command);
-    let mut shared = Vec::new();
-    for option in GLOBAL_OPTIONS.into_iter().chain(SHARED_OPTIONS) {
-        let entry = entry_of(typical_help, option);
-        if help.contains(&entry) && entry_of(&help, option) == entry {
-            help = help.replacen(&entry, "", 1);
-            if SHARED_OPTIONS.contains(&option) {
-                shared.push(format!("`{option}`"));
-            }
+fn names_option(line: &str) -> bool {
+    line.starts_with("      --") || line.starts_with("  -")
+}
+
+fn options_of(help: &str) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let mut lines = help.split_inclusive('\n').peekable();
+    while let Some(name) = lines.find(|line| names_option(line)) {
+        let flag = name.split([' ', '[', '\n']).find(|word| word.starts_with("--")).unwrap().to_owned();
+        let mut text = name.to_owned();
+        while let Some(line) = lines.next_if(|line| *line == "\n" || line.starts_with("          ")) {
+            text.push_str(line);
+        }
+        entries.push(Entry { flag, text });
+    }
+    entries
+}
+
+fn flag_list(entries: &[Entry]) -> String {
+    let flags: Vec<String> = entries.iter().map(|entry| format!("`{}`", entry.flag)).collect();
+    flags.join(", ")
+}
+
+fn word_count(entries: &[Entry]) -> usize {
+    entries.iter().map(|entry| entry.text.split_whitespace().count()).sum()
+}
+
+/// Whether a paragraph of help adds nothing to the section's `title`, or to the sections of its subcommands.
+fn is_redundant(paragraph: &str, title: &str) -> bool {
+    if let Some(rest) = paragraph.strip_prefix(&format!("Usage: {title}")) {
+        return rest.is_empty() || rest == " <COMMAND>";
+    }
+    if let Some(rest) = paragraph.strip_prefix(&format!("Example: {title}")) {
+        return rest.split_whitespace().count() <= 1;
+    }
+    let words: Vec<&str> = paragraph.split_whitespace().collect();
+    match words[..] {
+        [argument, "Name", "of", "the", noun] => argument == "<NAME>" || argument.to_lowercase() == format!("<{noun}>"),
+        _ => paragraph.starts_with("Commands:"),
+    }
+}
+
+/// The text of a section: `help` without the `omitted` options, and without labels and paragraphs that add nothing.
+fn section_text(help: &str, title: &str, omitted: &[Entry]) -> String {
+    let mut text = help.replace(" [OPTIONS]", "").replace("\nArguments:\n", "\n");
+    for entry in omitted {
+        text = text.replacen(&entry.text, "", 1);
+    }
+    for (heading, next) in help.lines().zip(help.lines().skip(1)) {
+        let is_heading = heading.ends_with(':') && names_option(next);
+        if is_heading && (heading == "Options:" || !text.contains(&format!("\n{heading}\n "))) {
+            text = text.replace(&format!("\n{heading}\n"), "\n");
         }
     }
-    if !help.contains("\nOptions:\n ") {
-        help = help.replace("\nOptions:\n", "\n");
-    }
-    let level = "#".repeat(command.len().max(1) + 1);
-    let title = [&["arqon"], command].concat().join(" ");
-    // Each subcommand has a section that starts with the same summary.
-    let paragraphs: Vec<&str> = help.split("\n\n").filter(|paragraph| !paragraph.starts_with("Commands:")).collect();
-    writeln!(page, "\n{level} {title}\n\n```text\n{}\n```", paragraphs.join("\n\n").trim_end()).unwrap();
-    if !shared.is_empty() {
-        writeln!(page, "\n[Shared options](#shared-options): {}", shared.join(", ")).unwrap();
-    }
-    let text: Vec<&str> = help.lines().collect();
+    let paragraphs: Vec<&str> = text.split("\n\n").filter(|paragraph| !is_redundant(paragraph, title)).collect();
+    paragraphs.join("\n\n").trim_end().to_owned()
+}
+
+fn subcommands_of<'a>(command: &[&str], help: &'a str) -> Vec<&'a str> {
     let is_list = |heading: &str| match command {
         [] => heading.ends_with(':') && !heading.starts_with(' ') && heading != "Options:",
         _ => heading == "Commands:",
     };
-    let sections = text.split(|line| line.is_empty()).filter_map(<[_]>::split_first);
-    let listed = sections.filter(|(heading, _)| is_list(heading)).flat_map(|(_, lines)| lines);
+    let sections = help.split("\n\n").filter_map(|section| section.split_once('\n'));
+    let listed = sections.filter(|(heading, _)| is_list(heading)).flat_map(|(_, lines)| lines.lines());
     // Continuation lines are indented further.
     let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    for name in names.filter(|name| !["", "help"].contains(name)) {
-        append_help(page, &[command, &[name]].concat(), typical_help);
+    names.filter(|name| !["", "help"].contains(name)).collect()
+}
+
+/// The command line reference so far.
+struct Reference {
+    page: String,
+    /// The global and shared options, as the top of the page describes them.
+    common: Vec<Entry>,
+    /// For each section, a link to it and the options that it describes.
+    described: Vec<(String, Vec<Entry>)>,
+}
+
+impl Reference {
+    /// The link to the section that describes most of `options` in the same words, and those options.
+    fn best_link(&self, options: &[Entry]) -> Option<(String, Vec<Entry>)> {
+        let links = self.described.iter().map(|(link, known)| {
+            let same: Vec<Entry> = options.iter().filter(|entry| known.contains(entry)).cloned().collect();
+            (link.clone(), same)
+        });
+        links.max_by_key(|(_, same)| word_count(same)).filter(|(_, same)| word_count(same) >= LINKED_WORD_COUNT_MIN)
+    }
+
+    /// Appends the sections of `command` and of its subcommands.
+    fn append(&mut self, command: &[&str]) {
+        let help = help_of(command);
+        let subcommands = subcommands_of(command, &help);
+        let options = options_of(&help);
+        let mut notes = Vec::new();
+
+        let shared: Vec<Entry> =
+            options.iter().filter(|entry| SHARED_OPTIONS.contains(&entry.flag.as_str())).cloned().collect();
+        match shared.len() {
+            0 if subcommands.is_empty() => notes.push("[Shared options](#shared-options): none".to_owned()),
+            count if count == 0 || count == SHARED_OPTIONS.len() => {}
+            _ => notes.push(format!("[Shared options](#shared-options): only {}", flag_list(&shared))),
+        }
+
+        let (mut omitted, mut own): (Vec<Entry>, Vec<Entry>) =
+            options.into_iter().partition(|entry| self.common.contains(entry));
+        own.retain(|entry| !shared.contains(entry));
+        while let Some((link, same)) = self.best_link(&own) {
+            notes.push(format!("{link}: {}", flag_list(&same)));
+            own.retain(|entry| !same.contains(entry));
+            omitted.extend(same);
+        }
+
+        let level = "#".repeat(command.len().max(1) + 1);
+        let title = [&["arqon"], command].concat().join(" ");
+        writeln!(self.page, "\n{level} {title}\n\n```text\n{}\n```", section_text(&help, &title, &omitted)).unwrap();
+        for note in notes {
+            writeln!(self.page, "\n{note}").unwrap();
+        }
+        self.described.push((format!("As in [{title}](#{})", title.replace(' ', "-")), own));
+        for name in subcommands {
+            self.append(&[command, &[name]].concat());
+        }
     }
 }
 
 #[test]
 fn the_command_line_reference_is_current() {
-    let typical_help = help_of(&TYPICAL_COMMAND);
-    let block = |options: &[&str]| {
-        let entries: String = options.iter().map(|option| entry_of(&typical_help, option)).collect();
-        format!("```text\n{}\n```", entries.trim_end())
+    let typical = options_of(&help_of(&TYPICAL_COMMAND));
+    let entries = |flags: &[&str]| -> Vec<Entry> {
+        flags.iter().map(|flag| typical.iter().find(|entry| entry.flag == *flag).unwrap().clone()).collect()
     };
-    let mut page = format!("\n## Shared options\n\nEvery command takes these:\n\n{}\n", block(&GLOBAL_OPTIONS));
-    writeln!(page, "\nA command takes these if its section names them:\n\n{}", block(&SHARED_OPTIONS)).unwrap();
-    append_help(&mut page, &[], &typical_help);
-    check_generated("cli", "Command line reference", "`arqon --help`", &page);
+    let mut page = String::new();
+    for (introduction, flags) in [
+        ("## Shared options\n\nEvery command takes these:", &GLOBAL_OPTIONS[..]),
+        ("A command also takes these, unless its section says that it takes only some or none:", &SHARED_OPTIONS[..]),
+        ("## Deletion options\n\nA command takes these if its section names them:", &DELETION_OPTIONS[..]),
+    ] {
+        let block: String = entries(flags).into_iter().map(|entry| entry.text).collect();
+        writeln!(page, "\n{introduction}\n\n```text\n{}\n```", block.trim_end()).unwrap();
+    }
+    let mut reference = Reference {
+        page,
+        common: [entries(&GLOBAL_OPTIONS), entries(&SHARED_OPTIONS)].concat(),
+        described: vec![("[Deletion options](#deletion-options)".to_owned(), entries(&DELETION_OPTIONS))],
+    };
+    reference.append(&[]);
+    check_generated("cli", "Command line reference", "`arqon --help`", &reference.page);
 }
 
 /// Evaluates the arithmetic that `limits.rs` uses. Shifts must be alone or in parentheses.

@@ -42,8 +42,8 @@ pub struct Issuer {
     /// Claims that hold permissions, roles, groups or scopes, as lists or space-separated strings.
     #[serde(default = "permission_claims_default")]
     pub permission_claims: Vec<String>,
-    /// Maps their values to permissions, or to `admin` for the role. Only the values of a claim that is named
-    /// `permissions` need no entry.
+    /// Maps the values of those claims to permissions, or to the role `admin`. A value without an entry grants nothing,
+    /// unless its claim is named `permissions`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub grants: BTreeMap<String, Vec<String>>,
     /// Accept ID tokens too. Needed for Dex, whose access tokens cannot be told from its ID tokens.

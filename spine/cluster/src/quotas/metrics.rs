@@ -43,7 +43,7 @@ impl Collector for QuotaMetrics {
             }
         }
         for (name, help, samples) in [
-            ("quota_used", "What a tenant with a quota uses; reported by the metadata leader", used),
+            ("quota_used", "A tenant's use of its quota; reported by the metadata leader", used),
             ("quota_limit", "The limit of a tenant's quota; reported by the metadata leader", limits),
         ] {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -17,16 +17,16 @@ pub struct Kafka {
     /// Address to listen on, as `ip:port`. Outside development mode, a non-loopback address requires TLS. Default:
     /// `127.0.0.1:9092`.
     pub listen: String,
-    /// Creates a topic when a client that has `admin:` on it first uses it, except an events topic whose name implies
-    /// another class, such as `a.jobs`, and a compacted or long-lived topic that a client has failed to create.
-    /// Default: `false`.
+    /// Creates a topic when a client that has `admin:` on it first uses it. It does not create an events topic whose
+    /// name implies another class, such as `a.jobs`, or a compacted or long-lived topic that a client has failed to
+    /// create. Default: `false`.
     pub auto_create_topics: bool,
     /// Partitions of a topic that a Kafka client creates without a count. Default: 1.
     pub default_partitions: u32,
     /// Class of a topic that a Kafka client creates without `arqonbus.class`: `events` or `jobs`. Default: `events`.
     pub default_class: String,
-    /// Most jobs that a share consumer gets in one fetch, from 1 to 1000. If it crashes, each of them loses an attempt.
-    /// Default: 1.
+    /// Maximum number of jobs that a share consumer gets in one fetch, from 1 to 1000. If it crashes, each of them
+    /// loses an attempt. Default: 1.
     pub jobs_per_fetch: u32,
     /// Path of a token for clients that do not authenticate. Only allowed on a loopback address. Default: none.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -135,7 +135,7 @@ impl Collector for MetricSources {
         cluster::encode(&mut out, &self.router)?;
         out.stops(self)?;
         out.non_idempotent_jobs(self)?;
-        out.gauge("operators_live", "Operator instances with a recent heartbeat", self.operators.live_count() as i64)
+        out.gauge("operators_live", "Worker instances with a recent heartbeat", self.operators.live_count() as i64)
     }
 }
 
@@ -182,7 +182,7 @@ impl MetricWriter<'_> {
         let space = health.space();
         let ids = &health.job_id_memory;
         self.gauge("job_id_memory_bytes", "Memory that the job ids of all replicas take", ids.size() as i64)?;
-        self.gauge("job_id_memory_limit_bytes", "The size at which new job ids are refused", ids.size_max() as i64)?;
+        self.gauge("job_id_memory_limit_bytes", "Job id memory at which new ids are refused", ids.size_max() as i64)?;
         let size = |size: u64| i64::try_from(size).unwrap_or(i64::MAX);
         self.gauge("disk_free_bytes", "Free space on the disk of the data directory", size(space.free_size))?;
         self.gauge(
@@ -211,7 +211,7 @@ impl MetricWriter<'_> {
             health.clock.is_skewed().into(),
         )?;
         let held_back_ms = health.clock.doubt().map_or(0, |doubt| size(doubt.clock_ms) - size(doubt.held_ms));
-        let help = "While the time is in doubt: how far the clock is ahead of the held time, by which data is deleted";
+        let help = "After a suspected clock jump: how far the clock is ahead of the held time, which expiry uses";
         self.gauge("clock_doubt_seconds", help, held_back_ms / 1_000)?;
         let problems = node.reports.problems().map(|(kind, lines)| ([("kind", kind)], lines.len()));
         self.gauges("problems", "Problems of this node, as `arqon cluster status` lists them", problems)?;

@@ -74,9 +74,9 @@ impl Backlogs {
         out.gauges("queue_scheduled_jobs", "Delayed jobs that are not due yet", scheduled)?;
         let ids = || self.led.iter().filter_map(|led| Some((led.labels(), led.backlog.job_ids?)));
         let counts = ids().map(|(labels, (count, _))| (labels, count));
-        out.gauges("queue_job_ids", "Job ids that callers gave in the last day", counts)?;
+        out.gauges("queue_job_ids", "Job ids that callers submitted in the last day", counts)?;
         let limits = ids().map(|(labels, (_, count_max))| (labels, count_max));
-        out.gauges("queue_job_ids_limit", "The number at which new job ids are refused", limits)?;
+        out.gauges("queue_job_ids_limit", "Number of job ids at which new ones are refused", limits)?;
         let dead = self.led.iter().filter_map(|led| {
             let [tenant, (_, topic), partition] = led.labels();
             let jobs_topic = ("topic", topic.strip_suffix(".dead").unwrap_or(topic));
@@ -95,11 +95,11 @@ impl Backlogs {
         let jobs = schedules().map(|(labels, it)| (labels, it.state.job_count));
         out.counters("schedule_jobs", "Jobs that the schedule has submitted", jobs)?;
         let skipped = schedules().map(|(labels, it)| (labels, it.state.skipped_count));
-        out.counters("schedule_skipped", "Firings that overlapped the previous job or were rejected", skipped)?;
+        out.counters("schedule_skipped", "Runs that overlapped the previous job or were rejected", skipped)?;
         let times = schedules().map(|(labels, it)| (labels, it.state.job_time_ms / 1_000));
         out.gauges("schedule_last_job_timestamp_seconds", "Scheduled Unix time of the last job; 0 if none", times)?;
         let overdue = schedules().map(|(labels, it)| (labels, it.overdue_ms as f64 / 1e3));
-        out.gauges("schedule_overdue_seconds", "How long the next firing has been due; 0 while paused", overdue)?;
+        out.gauges("schedule_overdue_seconds", "How long the next run has been due; 0 while paused", overdue)?;
         let paused = schedules().map(|(labels, it)| (labels, u64::from(it.is_paused)));
         out.gauges("schedule_paused", "1 while the schedule is paused", paused)
     }

@@ -49,7 +49,7 @@ pub(super) fn encode(out: &mut MetricWriter<'_>, node: &MetricSources) -> fmt::R
     ];
     let help = "Started attempts that ended without an ack: nacked or lease_expired";
     counters(out, "operator_version_attempt_failures", help, &versions, &reasons)?;
-    let help = "Finished jobs that handed over to a later step; a failure of that step counts for its own operator";
+    let help = "Finished jobs that handed over; if the next job fails, that counts for its own worker";
     counters(out, "operator_version_handovers", help, &versions, &[(None, |counters| &counters.handover_count)])?;
     let help = "Acked jobs that took longer than the latency target of the version's SLO";
     counters(out, "operator_version_slow_jobs", help, &versions, &[(None, |counters| &counters.slow_count)])?;

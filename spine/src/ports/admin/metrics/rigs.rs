@@ -62,7 +62,7 @@ impl MetricWriter<'_> {
         });
         self.gauges(
             "operator_stopped",
-            "1 for each stop, by operator type, exclusive queue or `*`; `kind` is graceful or emergency",
+            "1 for each stop, by worker type, exclusive queue or `*`; `kind` is graceful or emergency",
             stops,
         )
     }
