@@ -37,7 +37,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Operator {{ $labels.tenant }}/{{ $labels.operator_type }} is under an emergency stop
+          summary: Worker type {{ $labels.tenant }}/{{ $labels.operator_type }} is under an emergency stop
           runbook_url: docs/operating/runbook.md#arqonoperatorstopped
 
       - alert: ArqonRigBudgetNearlySpent

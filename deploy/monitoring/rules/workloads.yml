@@ -62,7 +62,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Schedule {{ $labels.tenant }}/{{ $labels.schedule }} skips its firings
+          summary: Schedule {{ $labels.tenant }}/{{ $labels.schedule }} skips its runs
           runbook_url: docs/operating/runbook.md#arqonscheduleskipping
 
       - alert: ArqonDeadLettersOpen
@@ -155,7 +155,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Operator {{ $labels.instance }} cannot be scraped
+          summary: Worker {{ $labels.instance }} cannot be scraped
           runbook_url: docs/operating/runbook.md#arqonoperatordown
 
       - alert: ArqonOperatorCredentialRejected

@@ -89,7 +89,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, tenant: lab, operator_type: nvm}
             exp_annotations:
-              summary: Operator lab/nvm is under an emergency stop
+              summary: Worker type lab/nvm is under an emergency stop
               runbook_url: docs/operating/runbook.md#arqonoperatorstopped
       - {alertname: ArqonOperatorStopped, eval_time: 8m, exp_alerts: []}
 

@@ -328,7 +328,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: arqonbus-operator, instance: a}
             exp_annotations:
-              summary: Operator a cannot be scraped
+              summary: Worker a cannot be scraped
               runbook_url: docs/operating/runbook.md#arqonoperatordown
   - name: ArqonOperatorDown is quiet when healthy
     interval: 1m
@@ -414,6 +414,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, tenant: a, schedule: poll}
             exp_annotations:
-              summary: Schedule a/poll skips its firings
+              summary: Schedule a/poll skips its runs
               runbook_url: docs/operating/runbook.md#arqonscheduleskipping
       - {alertname: ArqonScheduleSkipping, eval_time: 30m, exp_alerts: []}

@@ -1,4 +1,4 @@
-"""Circuits (declarative pipelines). See docs/guides/python-replays.md."""
+"""Circuits, which derive topics from topics. See docs/guides/python-replays.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replays past jobs on a new version of an operator, and compares the results. See docs/guides/python-replays.md."""
+"""Replays past jobs on a new version of a worker, and compares the results. See docs/guides/python-replays.md."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class TaskOptions(QueueLimits, total=False):
     parallelism: int
     """Concurrent calls in one process. Default: 32 if `async`, 1 if batched or with several processes, else 4.
 
-    A worker's `--concurrency` raises the last two.
+    For a plain function without batches, a worker's `--concurrency` raises the default to that of one process.
     """
     partitions: int
     """For a new queue. Default: 1."""
