@@ -192,7 +192,7 @@ impl Kind {
             Self::Compaction => "a compacted topic with tombstones, frequent passes and a lagging reader",
             Self::Settings => "changes of retention, tokens, policies and approvals, each of which must take effect",
             Self::Reshape => "jobs on a queue that grows, changes its replication factor and is rebalanced",
-            Self::Pipelines => "jobs that hand over between two queues, with joins and a schedule",
+            Self::Pipelines => "jobs that hand over between two queues, with joins, questions and a schedule",
             Self::Shield => "appends and leader reads through a Shield (the WebSocket gateway)",
             Self::Archive => "appends that are reread from the archive, which is on for all topics of the run",
         }
@@ -299,7 +299,9 @@ impl Setup {
             Kind::Archive => &[ARCHIVE_TOPIC],
             Kind::Settings => &["jepsen.settings.jobs"],
             Kind::Reshape => &[RESHAPED_TOPIC],
-            Kind::Pipelines => &["jepsen.pipelines.jobs", "jepsen.pipelines.steps.jobs"],
+            Kind::Pipelines => {
+                &["jepsen.pipelines.jobs", "jepsen.pipelines.steps.jobs", "jepsen.pipelines.questions.jobs"]
+            }
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
     }

@@ -1,7 +1,7 @@
 //! The name and meaning of every anomaly.
 
 /// Names and meanings, as shown by `list` and on the results page.
-pub const ANOMALIES: [(&str, &str); 90] = [
+pub const ANOMALIES: [(&str, &str); 91] = [
     ("lost-write", "an acknowledged or previously read value, at or below the highest offset read, is missing"),
     ("unseen", "an acknowledged value lies past the end of the final read"),
     ("lost-on-node-prefix", "one replica is missing a value at the start of its log"),
@@ -54,6 +54,7 @@ pub const ANOMALIES: [(&str, &str); 90] = [
     ("firing-missed", "a schedule that catches up left out a firing"),
     ("firings-overlap", "a schedule that skips overlaps fired while the pipeline of its last job was open"),
     ("pipeline-outcome", "the broker reported a final outcome other than that of a pipeline's last step"),
+    ("answer-lost", "the acknowledged answer to a question is not the stored one"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
     ("step-repeated", "a step ran again after its result had been stored"),

@@ -1,5 +1,6 @@
 //! The checker: one file per guarantee, each with a test history that violates it.
 
+mod answers;
 mod cancelled;
 mod compaction;
 mod composed;
@@ -51,7 +52,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 49] = [
+pub const RULES: [(&str, &str); 50] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -88,6 +89,7 @@ pub const RULES: [(&str, &str); 49] = [
     ("firing-missed", "a schedule that catches up left out a firing"),
     ("firings-overlap", "a schedule that skips overlaps fired while the pipeline of its last job was open"),
     ("pipeline-outcome", "the broker reported a final outcome other than that of a pipeline's last step"),
+    ("answer-lost", "the acknowledged answer to a question is not the stored one"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
     ("step-repeated", "a step ran again after its result had been stored"),
@@ -145,7 +147,7 @@ pub fn check_with_clock_jump(events: &[Event], clock_jump_ns: u64) -> Vec<Violat
         return settings::check(events).into_iter().chain(timeout).collect();
     }
     if events.iter().any(|event| matches!(event.fact, Fact::StepStarts { .. })) {
-        return pipelines::check(events).into_iter().chain(timeout).collect();
+        return pipelines::check(events).into_iter().chain(answers::check(events)).chain(timeout).collect();
     }
     if let Some(timeout) = timeout {
         return vec![timeout];

@@ -13,7 +13,7 @@
 //! | `rig_admin` | raise the budget, stop and resume the gateways, and acknowledge open pulses |
 //! | `compaction` | write and read a compacted topic, instead of all the others |
 //! | `settings` | change retention, tokens, policies and approvals, instead of all the others |
-//! | `pipelines` | submit, run and follow jobs that hand over, instead of all the others |
+//! | `pipelines` | submit, run and follow jobs that hand over, and answer their questions, instead of all the others |
 //! | `reshape` | submit, run and await jobs while the queue grows and moves, instead of all the others |
 //! | `registration` | keep the operators registered |
 //! | `restore` | continue on a restored cluster |
@@ -92,7 +92,7 @@ pub enum Kind {
     Compaction,
     /// No jobs, but changes of retention, tokens, policies and approvals.
     Settings,
-    /// Jobs that hand over between two queues, with joins and a schedule that skips overlaps.
+    /// Jobs that hand over between two queues, with joins, questions and a schedule that skips overlaps.
     Pipelines,
     /// A queue that grows from one or two partitions to four, changes its replication factor, and is rebalanced together
     /// with all other topics. It needs at least three nodes.

@@ -183,6 +183,10 @@ pub enum Fact {
     StepEnds { step: String, end: StepEnd },
     /// The broker reported that the pipeline of `first` ended at `last`. `None` is any outcome that no worker causes.
     PipelineEnded { first: String, last: String, end: Option<StepEnd>, reason: String },
+    /// The answer of the client `by` to the question `step` was acknowledged.
+    Answered { step: String, by: u64 },
+    /// The final read found an answer, which names its client unless it is malformed.
+    AnswerFound { step: String, by: Option<u64> },
     /// The queue will grow and move. Its facts are all recorded for partition 0.
     Reshapes,
     /// A worker starts an attempt of a job of such a queue.

@@ -134,6 +134,8 @@ pub struct Report {
     /// Number of attempts at joins within pipelines.
     #[serde(default)]
     pub pipeline_join_count: u64,
+    /// Number of acknowledged answers to questions.
+    pub answer_count: u64,
     /// Number of changes of partitions and replicas that completed before the faults were healed.
     #[serde(default)]
     pub operations: BTreeMap<Operation, u64>,
@@ -785,6 +787,7 @@ impl Run {
             .clone()
             .flatten()
             .filter(|event| matches!(&event.fact, QueueFact::StepStarts { members, .. } if !members.is_empty()));
+        let answers = queues.clone().flatten().filter(|event| matches!(event.fact, QueueFact::Answered { .. }));
         let (hash, event_count) = trace::summary();
         Report {
             seed,
@@ -797,6 +800,7 @@ impl Run {
             acked_count: count(|fact| matches!(fact, Fact::Acked(_))),
             completed_count: count(|fact| matches!(fact, Fact::Completed(_))),
             pipeline_join_count: joins.count() as u64,
+            answer_count: answers.count() as u64,
             operations: queues.clone().flat_map(|events| operation_counts(events, self.healed_ns)).collect(),
             pulse_count: pulses.count() as u64,
             stop_delays_ms: queues.clone().flat_map(|events| arqon_queue_checks::stop_delays_ms(events)).collect(),

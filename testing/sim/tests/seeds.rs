@@ -220,7 +220,10 @@ fn a_compacted_topic_keeps_its_keys_across_a_crash() {
 #[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn pipelines_end_as_one_across_crashes_and_a_restore() {
     let report = run(14, &["--pipelines", "--restore", "--nodes=3", "--faults", "Kill"]);
-    assert!(report.pipeline_join_count > 0 && report.faults.contains_key("Kill"), "{report:?}");
+    assert!(
+        report.pipeline_join_count > 0 && report.answer_count > 0 && report.faults.contains_key("Kill"),
+        "{report:?}"
+    );
     assert!(report.violation.is_empty(), "{:?}", report.violation);
 }
 

@@ -1,6 +1,9 @@
-//! Jobs that hand over between two queues, to single steps and to joins. Submitters and a schedule start them.
+//! Jobs that hand over between two queues, to single steps, and to joins of jobs or questions. Submitters and a schedule
+//! start them.
 //!
 //! A job's name is its id. `NAME` hands over to `NAME.n`, and the members of the follow-up `NAME` are `NAME/INDEX`.
+
+mod questions;
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -41,12 +44,14 @@ fn queues(shared: &Shared) -> [String; 2] {
     [shared.jobs.clone(), format!("{}.steps.jobs", shared.setup.name)]
 }
 
-/// Creates the second queue like the first, and a schedule that fires faster than most of its pipelines end.
+/// Creates the other queues like the first, and a schedule that fires faster than most of its pipelines end.
 pub(super) async fn set_up(shared: &Shared, first: wire::TopicConfig) {
     let Some(connection) = shared.connect() else { return };
     let [topic, name] = queues(shared);
-    let config = Some(wire::TopicConfig { name, ..first });
-    until_answered(&connection, Body::CreateTopic(wire::CreateTopic { config })).await;
+    for (name, answer_schema) in [(name, ""), (questions::queue(shared), questions::ANSWER_SCHEMA)] {
+        let config = Some(wire::TopicConfig { name, answer_schema: answer_schema.to_owned(), ..first.clone() });
+        until_answered(&connection, Body::CreateTopic(wire::CreateTopic { config })).await;
+    }
     let overlap = wire::ScheduleOverlap::Skip.into();
     let schedule = wire::Schedule { topic, cron: "* * * * * *".to_owned(), overlap, ..Default::default() };
     until_answered(&connection, change_schedule(shared, Change::Set(schedule))).await;
@@ -68,16 +73,20 @@ pub(super) async fn run(shared: Arc<Shared>, mut random: StdRng) {
     for topic in queues(&shared) {
         workers.spawn(actor().work(topic));
     }
+    for _ in 0..questions::ANSWERER_COUNT {
+        workers.spawn(actor().answer());
+    }
     let reader = actor();
     finish(&mut submitters).await;
-    if timeout(shared.setup.timeout, reader.read_all()).await.is_ok() {
-        reader.note(Fact::Closed);
-    }
+    let has_ended = timeout(shared.setup.timeout, reader.read_all()).await.is_ok();
     shared.over.set();
     finish(&mut workers).await;
+    if has_ended && timeout(shared.setup.timeout, reader.read_answers()).await.is_ok() {
+        reader.note(Fact::Closed);
+    }
 }
 
-/// A submitter, a worker or the final reader.
+/// A submitter, a worker, an answerer or the final reader.
 struct Actor {
     shared: Arc<Shared>,
     connection: Client,
@@ -251,7 +260,8 @@ impl Actor {
         let next = empty.clone().job_id(&id);
         let step = if depth + 2 <= DEPTH_MAX && plan.random_bool(if depth == 0 { 0.5 } else { 0.2 }) {
             let follow_up = FollowUp { topic, job: next, ..Default::default() };
-            self.connection.submit_join(&other, vec![empty.clone(); MEMBER_COUNT], follow_up).await?.follow_up
+            let members = if plan.random_bool(0.4) { questions::queue(&self.shared) } else { other };
+            self.connection.submit_join(&members, vec![empty.clone(); MEMBER_COUNT], follow_up).await?.follow_up
         } else if plan.random_bool(0.3) {
             // A delay would count from the leader's clock, which may be an hour ahead.
             self.submit(&topic, next.due(SystemTime::now() + Duration::from_secs(1))).await?
