@@ -27,7 +27,8 @@ MB = 1_000_000
 HANDOVER_COUNT = 5
 MEMBER_COUNT = 10
 GATHER_COUNT = 3_000
-MAP_COUNT = 20_000
+# Celery gets fewer jobs, to keep its rounds short.
+MAP_COUNT = 1_000 if os.environ.get("BENCH_REDIS_URL") else 20_000
 WARM_UP_SECONDS = 0.2
 ROW_SECONDS = 1.0
 CALL_COUNT_MAX = 200
@@ -244,19 +245,20 @@ def gather_rate() -> list[float]:
     return [gathered, gathered / mapped]
 
 
-def joined(x: int) -> int:
-    return sum(map(increment, range(x, x + MEMBER_COUNT)))
+def handovers() -> list[float]:
+    return latency(run_chain, lambda x: x + HANDOVER_COUNT, count().__next__)
+
+
+def join() -> list[float]:
+    return latency(run_join, lambda x: sum(map(increment, range(x, x + MEMBER_COUNT))), count().__next__)
 
 
 # Each row has a measurement and the units of its figures. `memory` is first, before allocators hold freed memory.
 ROWS: dict[str, tuple[Callable[[], list[float]], dict[str, str]]] = {
     "memory": (memory, {"caller's peak / 40 MB array": "x", "worker's peak / 40 MB array": "x"}),
     "round-trip": (partial(call, increment, count().__next__), {"round trip": "ms"}),
-    "handovers": (
-        partial(latency, run_chain, lambda x: x + HANDOVER_COUNT, count().__next__),
-        {"five handovers": "ms"},
-    ),
-    "join": (partial(latency, run_join, joined, count().__next__), {"join of ten": "ms"}),
+    "handovers": (handovers, {"five handovers": "ms"}),
+    "join": (join, {"join of ten": "ms"}),
     "image": (partial(call, digest_array, partial(image, 224, 224)), {"224x224 image": "ms"}),
     "array-600kb": (partial(call, digest_array, partial(floats, 600_000)), {"600 KB array": "ms"}),
     "frame": (partial(call, digest_array, partial(image, 1080, 1920)), {"1080p frame": "ms"}),

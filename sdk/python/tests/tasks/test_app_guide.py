@@ -76,12 +76,13 @@ def test_the_readme(tmp_path):
         (text,) = blocks("README.md", kind)
         (tmp_path / file).write_text(text)
     derive = """
-        arqon topic create loans.large
+        arqon topic create orders.large
         arqon circuit apply -f circuit.yaml
-        echo '{"amount": 7777}' | arqon publish approve.jobs
-        arqon consume loans.large --from earliest --limit 1
+        echo '{"customer": "bo", "price": 7777}' | arqon publish bill.jobs
+        arqon consume orders.large --from earliest --limit 1
     """
     with LocalBus() as local_bus:
         output = follow("README.md", local_bus, tmp_path, last_commands=derive)
     assert '"state":"succeeded"' in output
-    assert output.endswith('{"amount": 7777}\n')
+    assert '{"customer": "bo", "price": 7777}\n' in output
+    assert output.count("charging ada 1999 cents") == 1 and "1998 cents" not in output
