@@ -82,7 +82,10 @@ impl WorkerVersion<'_> {
             "" => "run `arqon replay promote REPLAY`".to_owned(),
             _ if app != self.app => format!("the app {app} serves this queue, see `arqon app status {app}`"),
             _ if record.and_then(|app| app.version(self.version)).is_some_and(|it| it.rolled_back) => {
-                format!("it was rolled back, so release a fixed version with `arqon app release {app}@VERSION`")
+                format!(
+                    "it was rolled back, so run the live version's workers, or release a fixed version with \
+                     `arqon app release {app}@VERSION`"
+                )
             }
             _ if live.is_some_and(|live| live.replaces == self.version) => {
                 format!("run `arqon app undo {app}` to return to it")
