@@ -1912,6 +1912,8 @@ pub struct Lease {
     pub begun: u32,
     #[prost(bool, tag = "6")]
     pub alone: bool,
+    #[prost(bool, tag = "7")]
+    pub last: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRef {

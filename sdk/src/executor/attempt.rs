@@ -278,7 +278,7 @@ impl Attempt {
         let delay = delay.or_else(|| backoff.map(|backoff| backoff.delay(job.attempt)));
         let delay = delay.unwrap_or_else(|| Job::pause_after(job.attempt)).min(DELAY_MAX);
         job.retry(delay, reason).await?;
-        Ok(Ended::Retried { delay, is_last: (1..=job.attempt).contains(&queue.description().attempts_max) })
+        Ok(Ended::Retried { delay, is_last: job.is_last_attempt })
     }
 
     async fn postpone(&self, delay: Duration) -> Result<Ended, Error> {

@@ -53,6 +53,8 @@ pub struct Job {
     pub event: Event,
     /// The attempt number, starting at 1. Only deliveries that reached application code count.
     pub attempt: u32,
+    /// Whether the queue allows no further attempt, so that a retry dead-letters the job.
+    pub is_last_attempt: bool,
     token: Bytes,
     grant: Arc<Grant>,
     /// The index of this job's lease in the grant.
@@ -125,6 +127,7 @@ impl Job {
         Self {
             event,
             attempt,
+            is_last_attempt: lease.last,
             token,
             grant,
             index,

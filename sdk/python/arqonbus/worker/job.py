@@ -300,7 +300,7 @@ class Execution:
             self.job.postpone(problem.delay or 0.0)
         elif isinstance(problem, Retry):
             uses_attempt = not (isinstance(problem, Unstarted | Stopped) or self.is_lost or self.has_timed_out)
-            if uses_attempt and self.job.attempt >= self.subscription.attempts_max:
+            if uses_attempt and self.job.is_last_attempt:
                 log_failure(problem, "%s has no attempt left for a retry, and is dead-lettered", self)
             problem._end(self.job)
         else:
@@ -309,7 +309,7 @@ class Execution:
     def _fail_or_retry(self, problem: BaseException, *, is_logged: bool) -> None:
         subscription, is_retried = self.subscription, is_logged and self.retries_on(problem)
         if is_logged:
-            log_raised(self, problem, is_final=not is_retried or self.job.attempt >= subscription.attempts_max)
+            log_raised(self, problem, is_final=not is_retried or self.job.is_last_attempt)
             if subscription.has_tracebacks:
                 self.job.log(_traceback_of(problem))
         try:

@@ -31,6 +31,8 @@ use crate::{
 pub struct Attempt {
     event: Py<Event>,
     attempt: u32,
+    #[pyo3(get)]
+    is_last_attempt: bool,
     replay: Option<(String, String, bool)>,
     was_lost: AtomicBool,
     held: ProcessLocal<Held>,
@@ -53,6 +55,7 @@ impl Attempt {
         Ok(Self {
             event: Py::new(py, Event::from(job.event.clone()))?,
             attempt: job.attempt,
+            is_last_attempt: job.is_last_attempt,
             replay: job.replay().cloned().map(|replay| (replay.id, replay.results_topic, replay.effects)),
             was_lost: false.into(),
             held: ProcessLocal::new(Held { attempt: Mutex::new(Some(attempt.clone())), queue: queue.clone(), rig }),

@@ -230,6 +230,19 @@ def test_a_retry_without_an_attempt_left_is_an_error(app, caplog):
     assert [record.exc_info[0] for record in caplog.records if record.levelno == logging.ERROR] == [Retry]
 
 
+def test_a_retry_is_no_error_after_its_queue_has_got_more_attempts(app, local_bus, caplog):
+    @app.task
+    def persist() -> int:
+        if current_job().attempt < 7:
+            raise Retry(0)
+        return current_job().attempt
+
+    app.start()
+    local_bus.run("topic", "alter", persist.topic, "--attempts-max", "7")
+    assert persist.submit().result(TIMEOUT) == 7
+    assert [record.message for record in caplog.records if record.levelno == logging.ERROR] == []
+
+
 def test_each_call_has_fresh_context_variables(app):
     @app.task(parallelism=1)
     def change() -> tuple[str, int]:

@@ -45,6 +45,7 @@ impl Grants<'_> {
         let mut tokens = BytesMut::with_capacity(jobs.len() * (key.token_size(&claims) + OFFSET_GROWTH));
         let partition_count = self.replica.machine.lock().state.partition_count();
         let unmarked = !waiting.marks_steps;
+        let attempts_max = self.replica.attempts_max();
         let steps = jobs.iter().filter(|(_, stamp)| stamp.is_step && replay.is_none());
         let steps = steps.map(|(job, stamp)| (job.offset, *stamp)).collect();
         let has_grown = partition_count > self.replica.settings().first_partition_count;
@@ -63,6 +64,7 @@ impl Grants<'_> {
                     token: tokens.split().freeze(),
                     begun: started,
                     alone: is_suspect && waiting.isolates,
+                    last: started >= attempts_max,
                 }
             };
         let leases = jobs.iter().map(lease).collect();
