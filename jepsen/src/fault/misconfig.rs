@@ -60,7 +60,8 @@ impl Nemesis<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let status_text = status_text.lines().last().unwrap_or("nothing").to_owned();
+        // The body's first line is the reason, and the node's other problems follow it.
+        let status_text = status_text.lines().skip_while(|line| !line.is_empty()).nth(1).unwrap_or("nothing");
         let is_reported = status_text.contains(UNTRUSTED_CA_FRAGMENT);
         let detail = format!("node {node} with certificates from an untrusted CA reports: {status_text}");
         if !is_reported {
