@@ -216,7 +216,11 @@ fn console() {
 
 #[test]
 fn http() {
-    let printed = ["HELLO", "LATER", "event: end", r#""questions":[{"#, r#"{"answered_by":""#, r#""result":3"#];
+    let mut printed = vec!["HELLO", "LATER", r#""result":3"#];
+    // The page of 0.6.0 has no events or questions.
+    if manual_root() == root() {
+        printed.extend(["event: end", r#""questions":[{"#, r#"{"answered_by":""#]);
+    }
     Reader::new().follow("docs/guides/http.md", &printed);
 }
 
