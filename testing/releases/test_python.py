@@ -11,7 +11,7 @@ GUIDE_TESTS = [
     "operator/test_guide.py::test_guide_examples_run_and_type_check",
 ]
 # These guides run the current CLI, so they need their upgrade steps with either SDK.
-CLI_TESTS = ["tasks/test_app_guide.py", "tasks/test_evaluation_sets.py::test_the_guide"]
+CLI_GUIDE_TESTS = ["tasks/test_app_guide.py", "tasks/test_evaluation_sets.py::test_the_guide"]
 
 
 def run_tests(tree, tests, **variables):
@@ -20,7 +20,7 @@ def run_tests(tree, tests, **variables):
 
 
 def test_the_guides_with_the_current_sdk(upgraded_tree):
-    run_tests(upgraded_tree, [*GUIDE_TESTS, *CLI_TESTS, "test_docs.py::test_examples_type_check"])
+    run_tests(upgraded_tree, [*GUIDE_TESTS, *CLI_GUIDE_TESTS, "test_docs.py::test_examples_type_check"])
 
 
 def test_the_guides_with_the_released_sdk(release_tree, upgraded_tree, release_build):
@@ -28,4 +28,4 @@ def test_the_guides_with_the_released_sdk(release_tree, upgraded_tree, release_b
     locate = [sys.executable, "-c", "import arqonbus; print(arqonbus.__file__)"]
     assert subprocess.check_output(locate, env=os.environ | path, text=True).startswith(str(release_build.packages))
     run_tests(release_tree, GUIDE_TESTS, **path)
-    run_tests(upgraded_tree, CLI_TESTS, **path)
+    run_tests(upgraded_tree, CLI_GUIDE_TESTS, **path)

@@ -17,10 +17,10 @@ REPLACEMENTS = [
     ("docs/guides/python-replays.md", 'replays="only")', 'replays="only", replay_safe=True)'),
     ("examples/embeddings/embeddings.ipynb", "replays=replays)", "replays=replays, replay_safe=True)"),
     ("examples/embeddings/intents.py", 'else "only")', 'else "only", replay_safe=True)'),
-    # "Each reason in the text of a report starts with the name of its finding."
+    # "The lines that say why a replay or release failed now start with a name for `--accept`."
     ("README.md", "- 3 of 20 jobs have different results", "- approve:result: 3 of 20 jobs have a different result"),
     ("docs/guides/apps.md", "- 3 of 20 jobs would have", "- decide:call.mail.approved: 3 of 20 jobs would have"),
-    # "A Python worker logs a handler's exception with its stack frames."
+    # "A worker logs a job's final failure as an error with a traceback."
     ("sdk/python/tests/test_docs.py", r"its handler raised .*\n", r"its handler raised .*\n(  .*\n)*"),
 ]
 
