@@ -1812,6 +1812,8 @@ pub struct Work {
     pub schemas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "25")]
     pub marks_steps: bool,
+    #[prost(enumeration = "LiveJobs", tag = "26")]
+    pub known_live_jobs: i32,
     #[prost(bool, tag = "60")]
     pub sees_added_partitions: bool,
 }

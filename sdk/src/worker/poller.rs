@@ -71,6 +71,8 @@ struct PollState {
     watch_backoff: Duration,
     /// Whether a watch has reported a job since the last poll.
     is_ready: bool,
+    /// That of the last response, for the first watch after it. Each later one would be interrupted for the same change.
+    live_jobs: wire::LiveJobs,
 }
 
 impl PollState {
@@ -88,6 +90,7 @@ impl PollState {
             active_at: not_before,
             watch_backoff: Duration::ZERO,
             is_ready: false,
+            live_jobs: wire::LiveJobs::Unspecified,
         }
     }
 }
@@ -316,7 +319,8 @@ impl Poller {
     fn watch(&mut self, mut state: PollState, limit: Option<Duration>) {
         // Before the labels are read, so that no change is missed.
         let mut cancelled = self.shared.watches_cancelled.subscribe();
-        let work = self.request(&state, 1, Duration::ZERO);
+        let mut work = self.request(&state, 1, Duration::ZERO);
+        work.set_known_live_jobs(std::mem::take(&mut state.live_jobs));
         let router = self.shared.session.router.clone();
         let partition_count = self.partition_count as u32;
         let watch = async move {
@@ -376,6 +380,7 @@ impl Poller {
             self.shared.approval.update(&self.queue.topic, state.partition, &response.0.not_approved);
         }
         state.request = WorkRequestId::new(rand::random());
+        state.live_jobs = response.0.live_jobs();
         // The server prefers to stop at a batch boundary, so it may grant fewer jobs than requested.
         let granted_count = response.0.leases.len();
         state.hot = granted_count > 0 && granted_count >= requested.div_ceil(2);

@@ -791,11 +791,14 @@ impl Partition {
         leased.live_jobs_reason = worker.reason(&replays);
     }
 
-    /// Resolves when the worker's version gets other live jobs than now.
+    /// Resolves when the worker's version gets other live jobs than it was last told, or else than now.
     pub async fn live_jobs_changed(&self, request: &wire::Work, operator: &Operator) {
         let mut replays = self.replica().replays.subscribe();
         let worker = operator.as_worker(request);
-        let known = worker.live_jobs(&replays.borrow_and_update());
+        let known = match request.known_live_jobs() {
+            wire::LiveJobs::Unspecified => worker.live_jobs(&replays.borrow()),
+            told => told,
+        };
         while worker.live_jobs(&replays.borrow_and_update()) == known {
             replays.changed().await.expect("the replica holds the sender");
         }

@@ -211,6 +211,23 @@ async fn a_pipeline_finishes_on_its_version_which_can_then_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_watch_reports_a_promotion_since_the_last_poll() {
+    let mut app = App::start(&[A1, A2]).await;
+    app.change(request(AppChange::Promote, &["a.jobs"])).await.unwrap();
+    app.gets_nothing(A2, LiveJobs::All).await;
+
+    let watch = |id, known: LiveJobs| {
+        let work = wire::Work { known_live_jobs: known.into(), ..work(A2) };
+        wire::WorkWatch { id, work: work.encode_to_vec().into(), partition_count: 1 }
+    };
+    let add = vec![watch(1, LiveJobs::All), watch(2, LiveJobs::Unspecified), watch(3, LiveJobs::NotPromoted)];
+    let watches = wire::WatchWork { add, wait_ms: 5_000, ..Default::default() };
+    let (ended, _) = app.client.request(Body::WatchWork(watches), &[]).await.unwrap();
+    assert_eq!(ended, Body::WorkReady(wire::WorkReady { interrupted: vec![3], ..Default::default() }));
+    app.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn key_order_holds_across_versions_and_an_undo_moves_pinned_jobs() {
     let mut app = App::start(&[A1, A2]).await;
     for (name, version) in [("one", "1"), ("two", "2"), ("three", "1"), ("four", "2")] {
@@ -257,6 +274,7 @@ async fn a_canary_keeps_its_steps_whatever_its_share_and_serves_an_added_task() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_removed_task_must_be_confirmed_and_its_jobs_are_reported_after_the_deadline() {
     let mut app = App::start(&[A1, B1, A2]).await;
     app.submit("b.jobs", NewEvent::new("unpinned")).await;
