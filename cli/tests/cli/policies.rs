@@ -1,12 +1,26 @@
 //! `arqon overseer`: policies evaluated against files, and bound to topics.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
-use crate::running::{Cluster, arqon, documents, fail, run, succeed};
+use crate::running::{Cluster, arqon, documents, eventually, fail, run, succeed};
 
 const PULSE_LIMITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/pulse_limits.wasm");
 const PROMPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/prompts.wasm");
 const STORAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/storage.tar.gz");
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Waits until `server` has compiled the policies of a topic, one of which must be `STORAGE`. A development build on a
+/// busy machine can need longer for that than `publish` waits. The event is blocked, so it is never stored.
+fn wait_until_enforced(cluster: &Cluster, server: &str, topic: &str) {
+    eventually("the policies are compiled", COMPILE_TIMEOUT, || {
+        let mut publish = cluster.arqon(&["publish", topic, "--server", server]);
+        let error = fail(&mut publish, br#"{"bucket":"notes","size":99}"#, 1);
+        assert!(error.contains("POLICY_BLOCKED") || error.contains("timed out"), "{error}");
+        error.contains("POLICY_BLOCKED")
+    });
+}
 
 #[test]
 fn check_reads_utf_8_and_utf_16_files() {
@@ -39,15 +53,13 @@ fn a_bound_policy_blocks_events_and_can_be_backtested() {
     succeed(&mut cluster.arqon(&["publish", "files"]), &[small, large].join(&b'\n'));
     succeed(&mut cluster.arqon(&["overseer", "add", STORAGE, "--input", "payload"]), b"");
     succeed(&mut cluster.arqon(&["overseer", "bind", "storage", "fil*"]), b"");
-    let error = fail(&mut cluster.arqon(&["publish", "files"]), large, 1);
-    assert!(error.contains("POLICY_BLOCKED"), "{error}");
+    wait_until_enforced(&cluster, &cluster.text("server"), "files");
     succeed(&mut cluster.arqon(&["publish", "files"]), small);
     let held = documents(&mut cluster.arqon(&["overseer", "backtest", "files", "--json"]), b"");
     assert_eq!(held[0]["verdicts"], json!({"ALLOW": 2, "BLOCK": 1}));
 
     let shield = cluster.text("shield");
-    let error = fail(&mut cluster.arqon(&["publish", "files", "--server", &shield]), large, 1);
-    assert!(error.contains("POLICY_BLOCKED"), "{error}");
+    wait_until_enforced(&cluster, &shield, "files");
     succeed(&mut cluster.arqon(&["publish", "files", "--server", &shield]), small);
 
     // A replacement keeps the previous input setting, and lines long after a blocked one are still published.
@@ -90,6 +102,7 @@ fn a_shield_keeps_the_order_of_batches_that_it_evaluates_concurrently() {
     let line = |number| json!({"bucket": "notes", "size": if is_allowed(&number) { 1 } else { 99 }, "number": number});
     let lines: Vec<String> = (0..2_000).map(|number| line(number).to_string()).collect();
     let shield = cluster.text("shield");
+    wait_until_enforced(&cluster, &shield, "files");
     let mut publish = cluster.arqon(&["publish", "files", "--batch-size", "2KiB", "--server", &shield]);
     let error = String::from_utf8(run(&mut publish, lines.join("\n").as_bytes()).stderr).unwrap();
     assert!(error.contains("1995 published"), "{error}");
@@ -110,6 +123,7 @@ fn every_matching_policy_applies_unless_a_binding_overrides() {
     succeed(&mut command("overseer bind storage shop"), b"");
     let card = br#"{"prompt":"bill 4000 1111 2222 3333","bucket":"notes","size":1}"#;
     for server in [cluster.text("server"), cluster.text("shield")] {
+        wait_until_enforced(&cluster, &server, "shop");
         let publish = format!("publish shop --server {server}");
         succeed(&mut command(&publish), card);
         // The first policy quarantines an event without a prompt, and the second blocks this one.
