@@ -1,4 +1,4 @@
-"""An upgrade, a rollback and a finished upgrade, while the clients of the last release keep running."""
+"""An upgrade, a rollback and a finished upgrade under load from the released clients, and a restore of each phase."""
 
 import json
 import subprocess
@@ -13,12 +13,13 @@ from arqonbus.local import find_program
 
 TIMEOUT = 120
 NODES = (1, 2, 3)
+TOPICS = ("numbers", "echo.jobs", "echo.results")
 
 
 class Cluster(ExitStack):
-    def __init__(self, program, data):
+    def __init__(self, program, data, *options):
         super().__init__()
-        info = json.loads(subprocess.check_output([program, "up", "--prepare", "--json", "--data", data]))
+        info = json.loads(subprocess.check_output([program, "up", "--prepare", "--json", "--data", data, *options]))
         self.servers = info["server"]
         self._token = info["token"]
         self._data = data
@@ -36,10 +37,21 @@ class Cluster(ExitStack):
         for number in numbers:
             self.succeed(f"health --config={self._data}/node-{number}.toml")
 
-    def succeed(self, line):
-        """Repeats a command of the current CLI until it succeeds."""
+    def connect(self):
+        return BusClient.connect(self.servers, token=self._token)
+
+    def contents(self):
+        """The partition, offset and number of each event, by topic."""
+        with self.connect() as bus:
+            return {
+                topic: [(it.partition, it.offset, it.json()["number"]) for it in bus.consume(topic, stop_at_end=True)]
+                for topic in TOPICS
+            }
+
+    def succeed(self, line, program=None):
+        """Repeats a command until it succeeds, by default with the current CLI."""
         environment = {"ARQON_SERVER": self.servers, "ARQON_TOKEN": self._token}
-        command = [find_program(), *line.split()]
+        command = [program or find_program(), *line.split()]
         deadline = time.monotonic() + TIMEOUT
         while True:
             done = subprocess.run(command, env=environment, capture_output=True, timeout=TIMEOUT, check=False)
@@ -59,8 +71,11 @@ def test_released_clients_lose_and_repeat_nothing(release_build, tmp_path):
         cluster.start(program, number)
         expect_progress()
 
-    def stored(topic):
-        return [[it.partition, it.offset, it.json()["number"]] for it in bus.consume(topic, stop_at_end=True)]
+    def back_up(name, program):
+        """Returns the least that a restore must contain."""
+        before = cluster.contents()
+        cluster.succeed(f"cluster backup --to={tmp_path / name}", program)
+        return before
 
     packages = release_build.packages
     with Cluster(release_build.program, tmp_path) as cluster:
@@ -73,6 +88,7 @@ def test_released_clients_lose_and_repeat_nothing(release_build, tmp_path):
         load = cluster.enter_context(Popen(command, env=environment, stdin=PIPE, stdout=PIPE, text=True))
         cluster.callback(load.kill)
         expect_progress()
+        backups = {"released": back_up("released", release_build.program)}
 
         for program in find_program(), release_build.program, find_program():
             for number in NODES:
@@ -81,14 +97,26 @@ def test_released_clients_lose_and_repeat_nothing(release_build, tmp_path):
         expect_progress()
         # This node recovers a log that has entries of both versions.
         replace(1, find_program())
+        backups["upgraded"] = back_up("upgraded", find_program())
 
         published, consumed, results = json.loads(load.communicate(timeout=2 * TIMEOUT)[0])
         print(f"{len(published)} events, {len(results)} jobs")
-        bus = cluster.enter_context(BusClient.connect(cluster.servers, token=token))
-        assert sorted(stored("numbers")) == sorted(published)
+        stored = cluster.contents()
+        assert sorted(stored["numbers"]) == sorted(map(tuple, published))
         # The sort is stable, so this checks each partition's order too.
         assert sorted(consumed, key=lambda it: it[0]) == sorted(published)
         assert results == list(range(len(results)))
         for topic in "echo.jobs", "echo.results":
-            assert sorted(number for *_, number in stored(topic)) == results
-        assert bus.dead_letters("echo.jobs") == []
+            assert sorted(number for *_, number in stored[topic]) == results
+        with cluster.connect() as bus:
+            assert bus.dead_letters("echo.jobs") == []
+
+    # The last pair is the only way back after `finish-upgrade`.
+    restores = ("released", find_program()), ("upgraded", find_program()), ("released", release_build.program)
+    for number, (name, program) in enumerate(restores):
+        data = tmp_path / f"restored-{number}"
+        options = f"--archive={data}-archive", f"--restore-from={tmp_path / name}"
+        with Cluster(program, data, *options) as cluster:
+            cluster.start(program, *NODES)
+            for topic, events in cluster.contents().items():
+                assert set(backups[name][topic]) <= set(events) <= set(stored[topic]), (name, program, topic)
