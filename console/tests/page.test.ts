@@ -84,12 +84,17 @@ async function newPage(): Promise<Page> {
   return page;
 }
 
-function task(name: string, run: () => Promise<void>): void {
-  test(name, { skip: !CHROMIUM && "there is no chromium", timeout: 600_000 }, async () => {
+function task(name: string, run: () => Promise<void>, skip: string | false = false): void {
+  test(name, { skip: CHROMIUM ? skip : "there is no chromium", timeout: 600_000 }, async () => {
     toasts.clear();
     await run();
     assert.deepEqual(problems.splice(0), []);
   });
+}
+
+/** These come last, so that no other task needs their data. */
+function slowTask(name: string, run: () => Promise<void>): void {
+  task(name, run, !process.env.ARQON_TEST_FULL && "runs under ./test --full");
 }
 
 async function signIn(url: string, token: string): Promise<Page> {
@@ -543,7 +548,7 @@ task("a pipeline replay shows its verdict in the list, and where a job diverged"
   await see(/Run time: median/);
 });
 
-task("a version that a release has refused shows why, and goes live only by an override", async () => {
+slowTask("a version that a release has refused shows why, and goes live only by an override", async () => {
   const card = (version: string): Locator =>
     page.locator("section", { has: page.getByRole("heading", { name: `loans@${version}` }) });
   const command = (version: string, name: string): Promise<void> =>
@@ -619,7 +624,7 @@ task("a version that a release has refused shows why, and goes live only by an o
   await see("loans@3 is live", card("3"));
 });
 
-task("a canary that loses its workers needs attention", async () => {
+slowTask("a canary that loses its workers needs attention", async () => {
   const worker = cluster.worker("tag.jobs", "tagger@3", "cat", ["--replays", "only", "--replay-safe"]);
   await cluster.arqon("replay start --source tag.jobs --operator tagger@3 --name same --wait".split(" "));
   await cluster.arqon("replay promote same --canary 5% --canary-grace 1s".split(" "));
@@ -631,7 +636,7 @@ task("a canary that loses its workers needs attention", async () => {
   await page.getByRole("heading", { name: "same" }).waitFor();
 });
 
-task("a stop is unconfirmed after a gateway dies in a pulse, until an administrator acknowledges it", async () => {
+slowTask("a stop is unconfirmed after a gateway dies in a pulse, until an administrator acknowledges it", async () => {
   await cluster.arqon(["topic", "create", "pump.jobs", "--exclusive"]);
   await cluster.arqon(["queue", "set", "pump.jobs", "--require-silence"]);
   const fired = join(cluster.directory, "fired");
@@ -669,7 +674,7 @@ task("a stop is unconfirmed after a gateway dies in a pulse, until an administra
   await cluster.arqon(["topic", "delete", "pump.jobs", "--yes"]);
 });
 
-task("an administrator stops an operator, and changes a budget, a circuit, a group and a schedule", async () => {
+slowTask("an administrator stops an operator, and changes a budget, a circuit, a group and a schedule", async () => {
   await cluster.arqon(["topic", "create", "laser.jobs", "--exclusive"]);
   cluster.worker("laser.jobs", "laser@1", "cat");
   await cluster.arqon(["publish", "laser.jobs", "--wait"], "{}");
@@ -731,7 +736,7 @@ task("an administrator stops an operator, and changes a budget, a circuit, a gro
   await see("6 V at the laser");
 });
 
-task("every view passes axe in light and dark, fits a laptop, and has no commands for a read token", async () => {
+slowTask("every view passes axe in light and dark, fits a laptop, and has no commands for a read token", async () => {
   const check = async (view: string): Promise<void> => {
     for (const colorScheme of ["light", "dark"] as const) {
       await page.emulateMedia({ colorScheme });
@@ -774,7 +779,7 @@ task("every view passes axe in light and dark, fits a laptop, and has no command
   await reader.close();
 });
 
-task("an open page under a sub-path survives the loss of a node and a restart of the console", async () => {
+slowTask("an open page under a sub-path survives the loss of a node and a restart of the console", async () => {
   const [free, first] = await cluster.console(["--listen", "127.0.0.1:0"]);
   first.kill();
   await once(first, "exit");

@@ -5,6 +5,7 @@ use std::fs;
 use crate::running::{Cluster, arqon, documents, fail, run, succeed};
 
 #[test]
+#[ignore = "slow"]
 fn a_command_can_download_the_artifact_of_its_job() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());

@@ -14,6 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Each deploy stops a queue's workers and starts new ones, and some are killed. A job uses one attempt per command
 /// that was running at a kill, and is only dead-lettered once all its attempts have run.
 #[test]
+#[ignore = "slow"]
 fn restarting_workers_use_only_the_attempts_that_they_start() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("data"));
@@ -72,6 +73,7 @@ fn restarting_workers_use_only_the_attempts_that_they_start() {
 
 /// One job of five kills the whole worker, which a supervisor restarts.
 #[test]
+#[ignore = "slow"]
 fn only_the_job_that_kills_its_worker_is_dead_lettered() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("data"));

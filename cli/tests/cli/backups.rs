@@ -151,6 +151,7 @@ fn a_restore_reproduces_every_event_at_its_offset() {
 /// Power is lost while the last segment is written, and again after it is renamed but before the manifest lists it.
 /// Then the disk flips a bit. The backup resumes each time.
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_or_damaged_backup_resumes_from_its_intact_segments() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
@@ -502,6 +503,7 @@ fn a_restore_runs_only_the_jobs_that_had_not_ended() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finished_jobs_and_open_dead_letters_are_restored_as_such() {
     let (cluster, folder) = queues();
     let backup = Backup(folder.path().join("backup"));
@@ -578,6 +580,7 @@ fn the_stored_backup_of_version_6_is_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_payloads_large_results_and_artifacts_outlive_their_queue() {
     let (cluster, folder) = queues();
     let payload = large(r#""n":1"#);
@@ -614,6 +617,7 @@ fn large_payloads_large_results_and_artifacts_outlive_their_queue() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follow_ups_wait_for_their_restored_jobs() {
     let (cluster, folder) = queues();
     let [a, b] = ["a", "b"].map(|name| Backup(folder.path().join(name)));

@@ -9,6 +9,7 @@ use crate::running::{
 const MONTH_MS: i64 = 30 * 86_400_000;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_cluster_that_was_off_for_a_month_serves_at_once_and_deletes_when_the_time_is_accepted() {
     let mut cluster = Cluster::start(3).await;
     succeed(&mut administer(&cluster, "topic create a.events --retention 1h"), b"");
@@ -31,6 +32,7 @@ async fn a_cluster_that_was_off_for_a_month_serves_at_once_and_deletes_when_the_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn events_job_ids_revocations_and_schedules_survive_wrong_clocks() {
     let mut cluster = Cluster::start(1).await;
     for line in [

@@ -42,6 +42,7 @@ async fn outcomes(client: &Client, follow_up: &Event) -> Vec<Option<JobOutcome>>
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follow_up_runs_when_all_jobs_have_ended_however_they_ended() {
     let (cluster, _folder) = queues();
     let shield = cluster.text("shield");
@@ -126,6 +127,7 @@ async fn join_of(count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_follow_up_reads_the_outcomes_in_order_and_does_not_wait_for_open_jobs() {
     join_of(2_500).await;
 }

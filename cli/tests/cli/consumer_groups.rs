@@ -73,6 +73,7 @@ fn stop(process: Child) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_share_the_partitions_and_release_them_on_exit() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());

@@ -33,6 +33,7 @@ fn joined(cluster: &Cluster) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_job_ends_at_its_first_result_and_not_at_the_first_acknowledgement() {
     let (cluster, _folder) = queues();
     for group in ["main", "idle", "default"] {
@@ -62,6 +63,7 @@ async fn a_job_ends_at_its_first_result_and_not_at_the_first_acknowledgement() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_latest_run_decides_for_retries_joins_and_job_ids() {
     let (cluster, _folder) = queues();
     text(&cluster, "publish a.jobs --then b.jobs --join-id run", &"job\n".repeat(4));
@@ -178,6 +180,7 @@ fn cancelling_a_job_that_only_one_of_two_groups_has_run_is_a_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retries_keep_the_order_of_a_key_whether_its_jobs_failed_or_were_dead_lettered() {
     let (cluster, folder) = queues();
     let numbers = Vec::from_iter((1..=24).map(|number| number.to_string())).join("\n") + "\n";

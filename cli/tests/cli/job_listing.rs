@@ -46,6 +46,7 @@ fn pages_cover_all_partitions_through_a_shield() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_listing_scans_until_its_limit_however_long_that_takes() {
     let (cluster, _folder) = queues();
     let job = |n: u32| format!("{}\n", json!({"n": n, "items": Vec::from_iter(0..100)}));

@@ -134,6 +134,7 @@ impl Drop for Client {
 
 /// Each node is killed while the client writes and reads. Writes in flight are retried, and must be stored once.
 #[test]
+#[ignore = "slow"]
 fn the_python_client_writes_and_reads_once_and_in_order_through_killed_nodes() {
     const ROUND: usize = 50;
     if python("zlib").is_none() {

@@ -88,6 +88,7 @@ async fn neither_a_cancelled_call_nor_a_failed_download_skips_an_event() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replay_compares_large_results_by_value_and_reports_what_its_filter_cannot_read() {
     let (cluster, folder) = queues();
     json_of(&cluster, "queue set b.jobs --large-payloads", "");

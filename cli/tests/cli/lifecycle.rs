@@ -218,6 +218,7 @@ fn a_withdrawal_does_not_stall_a_queue_silently() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn describe_counts_failures_and_dead_letters_of_a_version_after_a_restart() {
     let mut bus = Production::start("--attempts-max 1");
     let exec = r#"case $(cat) in *7*) echo '{"error": "no"}';; *8*) exit 1;; *) echo fine;; esac"#;

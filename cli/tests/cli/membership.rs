@@ -41,6 +41,7 @@ fn write_config(folder: &Path) -> [String; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_is_replaced_by_adding_one_and_decommissioning_the_other() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3, folder.path());
@@ -86,6 +87,7 @@ fn a_node_is_replaced_by_adding_one_and_decommissioning_the_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rebalance_is_suggested_planned_confirmed_and_awaited() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3, folder.path());

@@ -33,6 +33,7 @@ async fn status_fails_without_a_quorum_and_with_check_for_any_problem() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_partition_with_two_replicas_is_recovered_after_a_disk_replacement() {
     let mut cluster = Cluster::start(3).await;
     succeed(&mut administer(&cluster, "topic create a.events --replication 2"), b"");
@@ -54,6 +55,7 @@ async fn a_partition_with_two_replicas_is_recovered_after_a_disk_replacement() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_recovery_from_one_of_three_replicas_says_what_may_be_lost() {
     let mut cluster = Cluster::start(5).await;
     succeed(&mut administer(&cluster, "topic create a.events --replication 3"), b"");
@@ -80,6 +82,7 @@ async fn a_recovery_from_one_of_three_replicas_says_what_may_be_lost() {
 
 /// Node 3 is rolled back to a snapshot, and forms a quorum with node 2, which was down. Only node 1 has event 2.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_replica_whose_history_is_contradicted_stops_and_keeps_its_events() {
     let mut cluster = Cluster::start(3).await;
     succeed(&mut administer(&cluster, "topic create a.events"), b"");
@@ -121,6 +124,7 @@ async fn a_replica_whose_history_is_contradicted_stops_and_keeps_its_events() {
 
 /// Nodes 1 and 2 get certificates from a new CA, which node 3 has missed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_that_missed_the_new_ca_is_reported_before_a_restart_cuts_it_off() {
     let old = Certificates::generate();
     let mut new = old.replacement();

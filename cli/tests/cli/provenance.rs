@@ -28,6 +28,7 @@ fn found(answer: &Value) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bad_calibration_is_traced_to_everything_derived_from_it() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());

@@ -109,6 +109,7 @@ pub fn pictures() -> String {
 
 /// The candidate is given as its own baseline, so all its changes would look like noise of the old version.
 #[test]
+#[ignore = "slow"]
 fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
@@ -230,6 +231,7 @@ fn a_version_that_fails_every_job_is_not_promoted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_operator_is_replayed_and_promoted_by_its_id() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
@@ -315,6 +317,7 @@ fn the_replay_results_topic_is_protected_and_deleted_with_its_queue() {
 
 /// The same jobs give the same results, and the digests show it.
 #[test]
+#[ignore = "slow"]
 fn a_replay_is_repeated_from_its_manifest() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
@@ -365,6 +368,7 @@ fn a_replay_is_repeated_from_its_manifest() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalid_replay_requests_are_rejected_with_the_reason() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));

@@ -23,6 +23,7 @@ fn await_reason(cluster: &Cluster, job: &str, reason: &str) {
 
 /// Only the queue's log shows that the rig is that of `lamp`.
 #[test]
+#[ignore = "slow"]
 fn a_silent_rig_stays_stopped_for_a_standby_of_another_type() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));

@@ -183,6 +183,7 @@ fn work_obeys_stops_and_budgets_and_runs_a_job_once() {
 
 /// The lease is too short to wait until the connection to the frozen node times out.
 #[test]
+#[ignore = "slow"]
 fn a_pulse_outlasts_a_frozen_leader() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3, &folder.path().join("bus"));

@@ -59,6 +59,7 @@ impl Queue {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_job_shows_its_progress_log_and_operator() {
     let queue = Queue::start();
     queue.text("publish a.jobs", "x\n");

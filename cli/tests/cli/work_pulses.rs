@@ -21,6 +21,7 @@ fn create_with_job(cluster: &Cluster, topic: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_an_orderly_exit_or_the_hook_ends_a_pulse() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));

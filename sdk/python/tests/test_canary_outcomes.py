@@ -85,6 +85,7 @@ def trial(local_bus: LocalBus) -> Iterator[Trial]:
         yield Trial(local_bus, stack)
 
 
+@pytest.mark.full
 def test_open_pipelines_block_completion_and_their_failures_count_after_a_crash(cluster_data: Path) -> None:
     with LocalBus(cluster_data) as cluster, ExitStack() as stack:
         trial = Trial(cluster, stack)
@@ -185,6 +186,7 @@ def test_the_handovers_of_a_load_test_confirm_no_slo(trial: Trial, local_bus: Lo
     assert "it is unknown whether 1% succeed" in local_bus.run(*approve)
 
 
+@pytest.mark.full
 def test_an_app_canary_needs_jobs_to_complete_and_workers_for_an_added_task(local_bus: LocalBus) -> None:
     name = f"t{uuid.uuid4().hex[:8]}"
 
@@ -235,6 +237,7 @@ def test_an_app_canary_needs_jobs_to_complete_and_workers_for_an_added_task(loca
         wait_until(lambda: "it had no workers" in status())
 
 
+@pytest.mark.full
 def test_a_score_on_the_last_step_rolls_back_a_worse_version_and_completes_an_equal_one(trial: Trial) -> None:
     with pytest.raises(BusError, match="only result"):
         trial.promote(0.5, score="result == expected")

@@ -80,6 +80,7 @@ def trial(local_bus: LocalBus) -> Iterator[Trial]:
         yield Trial(local_bus, stack)
 
 
+@pytest.mark.full
 def test_a_key_keeps_its_version_and_its_order_and_a_busy_canary_delays_no_other(trial: Trial) -> None:
     trial.promote("--canary", "30%", "--canary-grace", "1h", "--canary-min-jobs", "9999")
     wait_until(lambda: trial.versions(KEYS) == trial.versions(KEYS))
@@ -104,6 +105,7 @@ def test_a_key_keeps_its_version_and_its_order_and_a_busy_canary_delays_no_other
     wait_until(lambda: set(trial.versions(chosen)) == {"1"})
 
 
+@pytest.mark.full
 def test_a_failing_canary_is_rolled_back_and_stays_so_until_it_is_retried(trial: Trial) -> None:
     trial.promote("--canary", "50%", "--canary-grace", "1h")
     trial.fault = lambda: {"error": "broken"}
@@ -135,6 +137,7 @@ def test_a_canary_over_a_limit_gets_no_more_jobs_and_routed_jobs_do_not_count(tr
     assert f"{trial.name}@2; {trial.jobs} is served by version 1 again" in trial.promote("--undo")
 
 
+@pytest.mark.full
 def test_the_failures_of_a_third_version_do_not_excuse_a_canary(trial: Trial) -> None:
     trial.promote("--canary", "50%", "--canary-grace", "1h", "--canary-min-jobs", "9999")
     third = trial.stack.enter_context(trial.cluster.connect())

@@ -27,6 +27,7 @@ def finish(process: "Popen[str]") -> str:
     return out
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("method", START_METHODS)
 def test_events_of_children_are_written(script: Start, bus: BusClient, topic: str, method: str) -> None:
     program = f"""
@@ -172,6 +173,7 @@ reader.join()
     assert finish(script(IMPORTS + program)) == "the parent is still connected\n"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("method", START_METHODS)
 def test_a_handler_can_use_process_pools(script: Start, bus: BusClient, jobs: str, method: str) -> None:
     program = f"""

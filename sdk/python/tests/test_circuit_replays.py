@@ -82,6 +82,7 @@ def found(diff: Diff) -> dict[str, int]:
     }
 
 
+@pytest.mark.full
 def test_only_a_change_that_reaches_the_end_fails(circuit: Circuit) -> None:
     circuit.apply(
         enter=("in", "a.jobs", {"map": '{"n": data.n * 10}', "delay": "1ms"}),
@@ -154,6 +155,7 @@ def test_a_job_is_one_case_however_often_it_is_in_the_log(circuit: Circuit, bus:
     assert [step["jobs"] for step in diff.steps] == [3, 1]
 
 
+@pytest.mark.full
 def test_incomplete_or_ambiguous_history_is_unjudged(circuit: Circuit, bus: BusClient, local_bus: LocalBus) -> None:
     circuit.apply(
         work=("a.jobs", "a.results", {"operator": circuit["a"]}),
@@ -197,6 +199,7 @@ def test_an_edge_that_is_newer_than_the_jobs_leaves_them_unjudged(circuit: Circu
     assert "edge late has no recorded output" in str(diff.summary["verdict"])
 
 
+@pytest.mark.full
 def test_a_circuit_leads_through_a_join_into_a_compacted_topic(circuit: Circuit, bus: BusClient) -> None:
     def app_of(version: str) -> App:
         app = App(replay_safe=True)
@@ -232,6 +235,7 @@ def test_a_circuit_leads_through_a_join_into_a_compacted_topic(circuit: Circuit,
     assert diff.rows()[0]["diverged_at"] == circuit["pad.jobs"]
 
 
+@pytest.mark.full
 def test_a_seed_selects_the_same_sample_of_all_partitions(circuit: Circuit) -> None:
     circuit.apply(partitions=2, enter=("in", "a.jobs", {"key": "string(data.n + 1)"}))
     circuit.serve("a@1", lambda n: n)
@@ -277,6 +281,7 @@ def test_the_report_names_an_edge_that_was_edited(circuit: Circuit) -> None:
     assert "edge leave no longer derives the recorded output of 2 jobs" in report
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("prefix", "job", "kind"),
     [
@@ -322,6 +327,7 @@ def test_a_command_must_read_the_replayed_members_of_its_join(
     assert found(bus.replays.diff(name)) == {"equal": 1, kind: 1}
 
 
+@pytest.mark.full
 def test_a_noisy_replay_holds_its_inputs_and_cannot_pass_without_them(circuit: Circuit, bus: BusClient) -> None:
     def run(*arguments: str) -> str:
         local = circuit.local_bus

@@ -86,6 +86,7 @@ def test_a_step_gets_a_large_payload_from_a_queue_that_never_sent_it_one(stack: 
     assert_passes(bus)
 
 
+@pytest.mark.full
 def test_a_restored_cluster_continues_a_replay_whose_step_was_running(stack: ExitStack, tmp_path: Path) -> None:
     running = threading.Event()
     released = threading.Event()

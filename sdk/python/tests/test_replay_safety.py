@@ -42,6 +42,7 @@ def mailer(jobs: str, sent: list[str]) -> App:
     return app
 
 
+@pytest.mark.full
 def test_an_undeclared_task_runs_again_only_if_effects_are_allowed(
     local_bus: LocalBus, bus: BusClient, jobs: str, tmp_path: Path
 ) -> None:
@@ -123,6 +124,7 @@ def shop(name: str, ran: list[str]) -> App:
     return app
 
 
+@pytest.mark.full
 def test_an_evaluation_with_effects_runs_each_undeclared_step_once(
     local_bus: LocalBus, bus: BusClient, jobs: str, tmp_path: Path
 ) -> None:

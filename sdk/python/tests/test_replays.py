@@ -75,6 +75,7 @@ def test_a_promotion_is_checked_and_can_be_undone(bus: BusClient, jobs: str, ope
     assert bus.submit(jobs, {"n": 0}).result(timeout=30).operator_version == "1"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("outcome", ["passed", "overridden"])
 def test_a_refusal_outlasts_its_replay(
     local_bus: LocalBus, bus: BusClient, jobs: str, operator: str, outcome: str

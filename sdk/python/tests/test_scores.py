@@ -56,6 +56,7 @@ def classifier(version: int, number: int) -> dict[str, int]:
     return {"label": int(number % 2 == 0 if version == 1 else number != 4)}
 
 
+@pytest.mark.full
 def test_a_better_version_is_promoted_by_its_score(bus: BusClient, replay: Replay, tmp_path: Path) -> None:
     name, labels = replay(classifier, 42), tmp_path / "labels.csv"
     labels.write_text("job_id,label\n" + "".join(f"j{n},1\n" for n in range(40)))
@@ -105,6 +106,7 @@ def test_a_score_sees_arrays_and_tables_and_their_encoding(bus: BusClient, repla
     assert [bus.replays.diff(name, score=score).score["overall"]["difference"] for score in scores] == [3] * 4
 
 
+@pytest.mark.full
 def test_a_function_that_fails_or_hangs_blocks_the_promotion(bus: BusClient, replay: Replay) -> None:
     name, released = replay(classifier, 40), threading.Event()
 
@@ -118,6 +120,7 @@ def test_a_function_that_fails_or_hangs_blocks_the_promotion(bus: BusClient, rep
     assert hung["unjudged"] == 40 and "timed out 3 times" in hung["errors"][3]
 
 
+@pytest.mark.full
 def test_a_manifest_records_a_command_but_never_runs_it(local_bus: LocalBus, replay: Replay, tmp_path: Path) -> None:
     diff = ["replay", "diff", replay(classifier, 30), "--not-worse-by", "0.01", "--score-command"]
     trace, manifest = tmp_path / "trace", tmp_path / "manifest"

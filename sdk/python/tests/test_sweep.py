@@ -83,6 +83,7 @@ def test_repeated_sweep_runs_only_jobs_without_a_result(bus: BusClient, jobs: st
         assert worked == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("order", list(permutations(["sweep", "job retry", "dead retry"])), ids=", ".join)
 def test_the_latest_run_decides_whoever_retried_it(bus: BusClient, jobs: str, order: tuple[str, ...]) -> None:
     jobs = bus.create_topic(f"linked-{jobs}", partitions=3, attempts_max=1).name
@@ -155,6 +156,7 @@ def test_a_point_ends_at_its_first_result_or_when_all_groups_have_settled_it(
     assert len(list(bus.list_jobs(jobs))) == 3
 
 
+@pytest.mark.full
 def test_thousands_of_jobs_in_flight_each_get_their_result(bus: BusClient, jobs: str) -> None:
     # An operator writes results in batches, whereas `squares` waits for two commits per job.
     bus.register_operator("squares")
@@ -164,6 +166,7 @@ def test_thousands_of_jobs_in_flight_each_get_their_result(bus: BusClient, jobs:
     assert [point.json()["square"] for point in points] == [number**2 for number in range(1_500)]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("statements", "count", "warning"),
     [

@@ -43,6 +43,7 @@ async fn get(client: &Client, artifact: &Artifact) -> Result<Vec<u8>, arqon_sdk:
 /// A leader stops during an upload, all nodes restart while the job is queued, and the worker returns another artifact
 /// as its result.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn artifacts_survive_a_leader_change_and_a_full_restart() {
     let mut cluster = Cluster::start(3).await;
     let author = client(&cluster).await;

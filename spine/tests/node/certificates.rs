@@ -57,6 +57,7 @@ async fn renewed_certificates_are_reloaded_and_invalid_ones_are_ignored() {
 
 /// Node 2 is configured with the public key of another cluster.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_with_the_wrong_token_key_reports_it_and_gives_up_leadership() {
     let folder = tempfile::tempdir().unwrap();
     let other = folder.path().join("other.pub.pem");

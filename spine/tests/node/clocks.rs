@@ -12,6 +12,7 @@ async fn status(cluster: &Cluster, via: usize) -> wire::ClusterStatusResponse {
 /// A leader's clock jumps a minute ahead. Its partitions move to other nodes, new records get no future timestamps, and
 /// the node still checks token expiry correctly. It leads again once the clock is corrected.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_with_a_skewed_clock_gives_up_leadership_until_it_is_corrected() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, "events", 3).await.unwrap();

@@ -111,6 +111,7 @@ fn assert_all(seen: &Seen, count: u32) {
 
 /// One of three consumers is killed and another one joins. Every event is consumed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn no_event_is_lost_when_a_consumer_is_killed_and_another_one_joins() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 6).await.unwrap();
@@ -146,6 +147,7 @@ async fn no_event_is_lost_when_a_consumer_is_killed_and_another_one_joins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn consumers_survive_a_rolling_restart() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 3).await.unwrap();

@@ -98,6 +98,7 @@ async fn records_are_accepted_while_a_quorum_has_disk_space() {
 /// A leader's disk becomes slow. Its followers commit without it, but its partitions would still wait for anything that
 /// it must flush itself, so it gives up leadership after ten seconds.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_with_a_slow_disk_steps_down() {
     let cluster = Cluster::start_on_faulty_disks(3).await;
     cluster.disks.iter().for_each(|disk| disk.set_space(Some(ENOUGH)));

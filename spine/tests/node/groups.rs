@@ -42,6 +42,7 @@ async fn take(cluster: &Cluster, partition: u32, group: &str) -> wire::Lease {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_group_is_deleted_from_all_partitions_through_any_node() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 3).await.unwrap();

@@ -90,6 +90,7 @@ async fn describe(cluster: &Cluster, via: usize, topic: &str) -> wire::TopicDesc
 /// Replicas are moved to a new node. None of them is a preferred leader, so without balancing it would lead nothing.
 /// Then another node is drained, and its leaderships fall to the nodes that receive its replicas.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn leadership_is_rebalanced_after_adding_and_draining_nodes() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, PARTITION_COUNT).await.unwrap();
@@ -164,6 +165,7 @@ async fn queue_leaders(cluster: &Cluster) -> Option<Vec<u64>> {
 /// The administrator transfers a queue's jobs to one node. That node stops, and each group gets a successor of its own.
 /// Later the node returns.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn results_follow_their_jobs_through_a_transfer_an_outage_and_a_restart() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, "a.jobs", 3).await.unwrap();

@@ -174,6 +174,7 @@ fn move_request(from: u64, to: u64, cancel: bool) -> wire::MovePartitionRequest 
 /// Under load, a node is added and receives a replica by a move; then another node is decommissioned and removed. No
 /// acknowledged write is lost, duplicated or reordered.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn nodes_are_added_and_removed_under_load() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
@@ -258,6 +259,7 @@ async fn cancelling_a_stuck_move_restores_the_placement() {
 
 /// A decommission is cancelled, both before and while the node's replicas move.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_decommission_can_be_cancelled_under_load() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
@@ -359,6 +361,7 @@ async fn a_leadership_transfer_changes_the_preferred_leader() {
 /// A node that lost its disk must not vote or acknowledge under its old replica ids. It rejoins with new ids and copies
 /// everything.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_that_lost_its_disk_rejoins_with_new_replicas() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
@@ -393,6 +396,7 @@ fn topic_log(cluster: &Cluster, index: usize) -> Option<std::path::PathBuf> {
 
 /// A replica whose log is missing, or whose vote is unreadable, is replaced automatically.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_quarantined_replica_is_replaced_automatically() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
@@ -421,6 +425,7 @@ async fn a_quarantined_replica_is_replaced_automatically() {
 
 /// A node loses its disk while it is being drained. Its remaining replicas must not come back empty and vote.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn replicas_lost_during_a_drain_do_not_vote_again() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
@@ -449,6 +454,7 @@ async fn replicas_lost_during_a_drain_do_not_vote_again() {
 
 /// A move is cancelled at various stages, including when the new replica is already the only voter.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_move_may_be_cancelled_at_any_moment() {
     let cluster = Cluster::start(3).await;
     let config = wire::TopicConfig {
@@ -497,6 +503,7 @@ async fn a_quarantined_metadata_replica_is_copied_from_the_others() {
 /// Two of three disks are lost, along with any data that only they had. The administrator runs an unsafe recovery,
 /// which the cluster status records. The lost nodes rejoin empty, and the data is replicated to them again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unsafe_recovery_continues_from_one_node_of_three() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();

@@ -51,6 +51,7 @@ async fn knows(cluster: &Cluster, node: usize, topic: &str, retention_ms: Option
 /// While a node is down, the others trim the entries that it lacks. It gets a snapshot instead, as does a node added
 /// later. No metadata is lost, whether across a restart or in an unsafe recovery.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn trimmed_metadata_reaches_all_nodes_through_snapshots() {
     let mut cluster = Cluster::start_tuned(3, |config| config.storage.metadata_entries_max = ENTRIES_MAX).await;
     cluster.create(0, "before", 1).await.unwrap();

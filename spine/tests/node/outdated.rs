@@ -51,6 +51,7 @@ async fn two_nodes_without_a_link_talk_through_the_third() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_that_cannot_catch_up_is_named_and_serves_only_stops() {
     let cluster = Cluster::start_on_faulty_disks(3).await;
     cluster.create(0, "events", 1).await.unwrap();
@@ -108,6 +109,7 @@ async fn a_restarted_node_serves_no_token_that_was_revoked_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn without_a_quorum_a_node_serves_but_deletes_nothing() {
     let mut cluster = Cluster::start(3).await;
     let config = wire::TopicConfig { name: "events".into(), replication: 1, retention_ms: 1, ..Default::default() };

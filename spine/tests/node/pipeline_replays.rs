@@ -140,6 +140,7 @@ impl Driven {
 /// The leader stops while job 0 is done, job 1 is in its last attempt, job 2 waits for a retry and job 3 has not begun.
 /// Job 1 fails before the new leader is fed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn each_fed_job_gets_one_result_across_a_failover() {
     let mut driven = Driven::start(3).await;
     driven.cluster.pin_leader(JOBS, 0, 2).await;

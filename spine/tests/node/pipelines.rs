@@ -313,6 +313,7 @@ async fn a_waiting_schedule_fires_once_its_pipeline_has_ended_even_after_a_resta
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn open_pipelines_hold_their_handovers_and_joins_hold_later_steps() {
     let (cluster, client) = start().await;
     join(&client, vec![plain()], "join").await;

@@ -166,6 +166,7 @@ fn keyed() -> Record {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn ids_and_keys_keep_their_partitions_through_two_growths_and_a_failover() {
     let mut queue = Queue::start(3, 2).await;
     let submit_all = async |queue: &Queue| {

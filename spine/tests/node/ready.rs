@@ -45,6 +45,7 @@ async fn a_node_is_not_ready_without_a_quorum() {
 
 /// A disk is replaced, and the next node is stopped as soon as the first reports that it is ready.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_with_a_new_disk_is_ready_only_when_another_node_can_stop() {
     const PARTITIONS: u32 = 8;
     let mut cluster = Cluster::start(3).await;
@@ -120,6 +121,7 @@ async fn the_id_of_a_stopped_node_cannot_be_taken_over() {
 
 /// A removed node is restarted with its old data.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_restarted_removed_node_explains_how_to_rejoin() {
     let mut cluster = Cluster::start(3).await;
     let fourth = cluster.add_another().await;
@@ -162,6 +164,7 @@ async fn a_restarted_removed_node_explains_how_to_rejoin() {
 
 /// One host gets certificates from another CA. That node reports it, and the others keep working.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_with_certificates_from_another_ca_reports_it() {
     let ours = Certificates::generate();
     let theirs = Certificates::generate();

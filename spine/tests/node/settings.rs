@@ -49,6 +49,7 @@ async fn approval_holds_everywhere_until_the_last_node_drops_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn five_nodes_in_three_zones_survive_the_loss_of_each_zone() {
     let zones = ["a", "a", "b", "b", "c"];
     let mut cluster =

@@ -85,6 +85,7 @@ async fn a_connection_continues_with_a_renewed_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_client_keeps_working_across_token_renewals() {
     let cluster = Cluster::start(1).await;
     for topic in ["events", "quiet", "x.jobs"] {

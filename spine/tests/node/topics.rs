@@ -94,6 +94,7 @@ async fn creating_a_topic_from_the_sdk_is_idempotent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn added_partitions_are_immediately_writable_and_existing_ones_keep_their_data() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, "a.events", 1).await.unwrap();
@@ -175,6 +176,7 @@ async fn check_replica(cluster: &Cluster, node: usize, topic: &str, start: u64, 
 /// most of the other. The trimmed events, and no others, are gone from every replica and stay gone after a leader
 /// change.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_trim_is_durable_and_ends_at_the_same_offset_on_all_replicas() {
     let mut cluster = Cluster::start(3).await;
     for (topic, count) in [("far.events", 3), ("near.events", 35)] {

@@ -87,6 +87,7 @@ fn assert_failover_within(limit_ms: u64, scenario: &str, nodes: u64, seed: u64) 
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn clients_continue_soon_after_a_node_freezes_dies_or_stops() {
     for (scenario, limit_ms) in [("freeze", 2_500), ("kill", 1_000), ("stop", 100)] {
         assert_failover_within(limit_ms, scenario, 3, 1);
@@ -141,6 +142,7 @@ fn a_cluster_grows_and_shrinks_under_load() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn a_queue_grows_and_moves_while_nodes_crash() {
     // The queue grows and spreads its keys in every run, after the faults if need be. This seed has little other load.
     let report = run(93, &["--reshape", "--nodes=3", "--faults", "Kill"]);
@@ -210,6 +212,7 @@ fn all_queues_run_across_a_restore_under_a_quota() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn a_compacted_topic_keeps_its_keys_across_a_crash() {
     let report = run(14, &["--compaction", "--nodes=3", "--faults", "Kill"]);
     assert!(report.features.contains(&"compaction".to_owned()) && report.faults.contains_key("Kill"), "{report:?}");

@@ -71,6 +71,7 @@ fn replay(cluster: &Cluster, name: &str, count: u64) -> Role {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_undeleted_queue_keeps_its_promotion() {
     let folder = tempfile::tempdir().unwrap();
     let data = prepare(folder.path(), "bus");
@@ -165,6 +166,7 @@ async fn a_job_resumes_from_its_steps_after_an_undelete_and_a_restore() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     let folder = tempfile::tempdir().unwrap();
     let old = prepare(folder.path(), "old");
@@ -235,6 +237,7 @@ fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_are_inspected_and_replayed_from_the_archive_and_from_an_encrypted_backup() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &prepare(folder.path(), "old"));
@@ -286,6 +289,7 @@ fn files_with(directory: &Path, name: &str) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn objects_are_swept_checked_and_protected_from_other_clusters() {
     let folder = tempfile::tempdir().unwrap();
     let data = prepare(folder.path(), "bus");
@@ -349,6 +353,7 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
 
 /// The store loses objects while the node has their events, and again when it no longer does.
 #[test]
+#[ignore = "slow"]
 fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store() {
     let folder = tempfile::tempdir().unwrap();
     let data = prepare(folder.path(), "bus");
@@ -413,6 +418,7 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
 
 /// The store loses an object of which the disk has only the last events, so the node cannot upload it again.
 #[test]
+#[ignore = "slow"]
 fn the_local_part_of_a_lost_object_is_kept_until_a_marker_accepts_the_loss() {
     let folder = tempfile::tempdir().unwrap();
     let data = prepare(folder.path(), "bus");
@@ -452,6 +458,7 @@ fn the_local_part_of_a_lost_object_is_kept_until_a_marker_accepts_the_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_tenant_is_restored_and_keeps_its_old_events_until_retention_is_released() {
     let folder = tempfile::tempdir().unwrap();
     let old = folder.path().join("old");

@@ -13,6 +13,7 @@ fn status(cluster: &Cluster) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_changed_key_is_reported_and_up_restores_with_the_right_one() {
     let folder = tempfile::tempdir().unwrap();
     let in_folder = |line: &str| {

@@ -52,6 +52,7 @@ fn back_up(bus: &Nodes) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn queues_return_paused_with_their_results_and_ids_and_no_rig_fires_again() {
     let folder = tempfile::tempdir().unwrap();
     let bus = start(folder.path(), &[1]);
@@ -109,6 +110,7 @@ fn queues_return_paused_with_their_results_and_ids_and_no_rig_fires_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_compacted_topic_returns_twice_from_one_backup_with_its_group_positions() {
     let folder = tempfile::tempdir().unwrap();
     let bus = start(folder.path(), &[1]);
@@ -132,6 +134,7 @@ fn a_compacted_topic_returns_twice_from_one_backup_with_its_group_positions() {
 
 /// The metadata leader dies as the restore starts, and returns when the objects of that time have been deleted.
 #[test]
+#[ignore = "slow"]
 fn a_restore_survives_a_failover_and_the_expiry_of_its_backup() {
     let folder = tempfile::tempdir().unwrap();
     let mut bus = start(folder.path(), &[1, 2, 3]);

@@ -55,6 +55,7 @@ fn roll_out(from: &Path, to: &Path, host: Ipv4Addr, servers: &[(&str, u16)]) {
 
 /// Open connections outlive a reload, so in each stage a node restarts while only one host has the new files.
 #[test]
+#[ignore = "slow"]
 fn the_ca_is_replaced_under_a_running_publisher() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);

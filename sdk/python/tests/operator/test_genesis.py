@@ -139,6 +139,7 @@ def test_program_and_shim_give_equal_results(bus: BusClient, node: LocalBus, wor
     assert results[0] == results[1]
 
 
+@pytest.mark.full
 def test_jobs_survive_an_outage_with_one_result_each(
     bus: BusClient, node: LocalBus, worker: Worker, tmp_path: Path
 ) -> None:
@@ -161,6 +162,7 @@ def test_jobs_survive_an_outage_with_one_result_each(
     assert sum(result["job_id"] in jobs for result in results) == 100
 
 
+@pytest.mark.full
 def test_the_notebook_runs_from_its_first_cell_to_its_last(node: LocalBus, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ARQONBUS_URL", node.url)
     monkeypatch.setenv("ARQONBUS_TOKEN", node.token)

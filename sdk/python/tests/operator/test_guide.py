@@ -5,6 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from subprocess import Popen
 
+import pytest
 from mypy import api
 
 from arqonbus import BusClient
@@ -13,6 +14,7 @@ ROOT = Path(__file__).parents[4]
 PROGRAM = Path(__file__).with_name("genesis_operator_shim.py")
 
 
+@pytest.mark.full
 def test_guide_examples_run_and_type_check(
     start: Callable[..., "Popen[str]"], bus: BusClient, tmp_path: Path, mypy_cache: str
 ) -> None:

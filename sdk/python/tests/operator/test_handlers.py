@@ -160,6 +160,7 @@ def test_a_handler_that_raises_gives_an_error(
     assert "KeyError: 'raises'" in error_of(bus, jobs, {})
 
 
+@pytest.mark.full
 def test_operator_survives_pathological_jobs_and_results(bus: BusClient, jobs: str, serve: Serve) -> None:
     class Mute(Exception):
         def __str__(self) -> str:
@@ -248,6 +249,7 @@ def test_handlers_run_concurrently_up_to_the_limit(bus: BusClient, jobs: str, lo
         own.stop()
 
 
+@pytest.mark.full
 def test_prefetched_jobs_behind_a_slow_one_are_requeued(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     """A fast handler makes the operator prefetch many jobs, and then one job is slow."""
     begun, go = threading.Event(), threading.Event()
@@ -276,6 +278,7 @@ def test_prefetched_jobs_behind_a_slow_one_are_requeued(bus: BusClient, jobs: st
         own.stop()
 
 
+@pytest.mark.full
 def test_a_queue_with_one_attempt_is_not_prefetched(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     """A crash then costs only the running jobs their attempt."""
     queue = bus.create_topic(f"once-{jobs}", attempts_max=1).name

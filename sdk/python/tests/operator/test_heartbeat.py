@@ -11,6 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from arqonbus import BusClient, LocalBus, _core
 
 Operators = dict[str, dict[str, Any]]
@@ -50,6 +52,7 @@ def counters(node: LocalBus) -> list[float]:
     return [float(values["appended_entries"]), float(values["written_bytes"])]
 
 
+@pytest.mark.full
 def test_a_heartbeat_of_200_operators_is_one_small_entry(node: LocalBus) -> None:
     def is_one_small_entry() -> bool:
         before = counters(node)

@@ -69,6 +69,7 @@ LOOP_HANDLER = "asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, pr
 TWO_OPERATORS = "await asyncio.gather(*[(await async_operator()).run_forever(signals=True) for _ in 'ab'])"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("program", "number"),
     [

@@ -8,6 +8,8 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from arqonbus import LocalBus
 
 ROOT = Path(__file__).parents[4]
@@ -46,6 +48,7 @@ def follow(name, local_bus, tmp_path, first_commands="", last_commands=""):
     return done.stdout
 
 
+@pytest.mark.full
 def test_the_guide(local_bus, tmp_path):
     guide, shop = "docs/guides/apps.md", tmp_path / "examples/shop"
     shutil.copytree(ROOT / "examples/shop", shop)

@@ -128,6 +128,7 @@ def test_a_release_checks_every_queue_and_an_undo_names_those_without_workers(te
     team.run("promote", "3", "--remove", kept, "--remove", removed)
 
 
+@pytest.mark.full
 def test_a_refused_version_stays_refused_until_it_passes_or_is_overridden(team):
     def wrong_from_two(x: int) -> int:
         return min(x, 1)
@@ -316,6 +317,7 @@ def without_replays(*tasks):
     return [f"--without-replay={task.topic}" for task in tasks]
 
 
+@pytest.mark.full
 def test_a_join_of_a_client_runs_on_one_version_in_a_canary_and_across_a_promotion(team):
     def submit(name):
         return total.options(job_id=name).join([part.call(x) for x in range(3)]).submit()
@@ -336,6 +338,7 @@ def test_a_join_of_a_client_runs_on_one_version_in_a_canary_and_across_a_promoti
     assert (waiting.result(TIMEOUT), submit("after").result(TIMEOUT)) == ("1111", "3333")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("is_complete", "is_retried"), [(True, False), (False, False), (False, True)])
 def test_an_attempt_on_the_next_version_continues_an_interrupted_handover(team, monkeypatch, is_complete, is_retried):
     submit_join = team.bus.submit_join
@@ -449,6 +452,7 @@ def test_the_undo_of_a_first_version_gives_no_jobs_to_an_unreleased_one(team, ca
     assert job.result(TIMEOUT).operator_version == "3"
 
 
+@pytest.mark.full
 def test_the_undo_of_an_unpromoted_version_refuses_it_until_an_administrator_overrides_that(team, tmp_path):
     team.deploy("1", {"task": same})
     team.run("promote", "1")

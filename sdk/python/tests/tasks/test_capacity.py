@@ -27,6 +27,7 @@ def run(tasks, job_count):
     return [job.result(TIMEOUT) for job in jobs]
 
 
+@pytest.mark.full
 def test_concurrency_limits_all_tasks_and_processes(lab):
     lab.start("--concurrency=2", "--processes=2", "--offer=gpu=4")
     calls = run([lab.embed, lab.tag, lab.plain], 15)
@@ -74,6 +75,7 @@ def test_a_busy_worker_leaves_jobs_to_others_and_says_what_they_wait_for(lab):
     wait_until(lambda: lab.embed.name not in listed())
 
 
+@pytest.mark.full
 def test_a_cancelled_call_keeps_its_device_until_it_ends_and_a_crash_frees_it(lab):
     flags = "--offer=gpu=1", f"--pool={lab.home}/pool"
     lab.start(*flags, "--task=hold")
@@ -85,6 +87,7 @@ def test_a_cancelled_call_keeps_its_device_until_it_ends_and_a_crash_frees_it(la
     waiting.result(TIMEOUT)
 
 
+@pytest.mark.full
 def test_a_device_stays_booked_for_what_a_call_has_left_running(lab):
     flags = "--offer=gpu=1", f"--pool={lab.home}/pool"
     lab.start(*flags, "--task=offload", "--task=delegate")
@@ -101,6 +104,7 @@ def test_a_device_stays_booked_for_what_a_call_has_left_running(lab):
     waiting.result(TIMEOUT)
 
 
+@pytest.mark.full
 def test_an_empty_queue_and_a_frozen_worker_reserve_nothing(lab):
     flags = "--offer=gpu=2", f"--pool={lab.home}/pool"
     lab.start(*flags, "--task=hold", "--task=embed")
@@ -124,6 +128,7 @@ def test_an_empty_queue_and_a_frozen_worker_reserve_nothing(lab):
     large.result(TIMEOUT)
 
 
+@pytest.mark.full
 def test_an_indirect_wait_for_a_device_is_reported(lab):
     lab.start("--offer=gpu=1", "--task=grandparent", "--task=relay", "--task=embed")
     lab.grandparent.submit()

@@ -95,6 +95,7 @@ def save(local_bus):
     return lambda directory, *flags: arqon("save", directory, "--source=read.jobs", "--json", *flags, env=environment)
 
 
+@pytest.mark.full
 def test_a_set_saved_with_a_read_only_token_passes_after_a_crlf_checkout(save, local_bus, tmp_path):
     saved = save(tmp_path / "set")
     assert saved.returncode == 0, saved.stderr
@@ -134,6 +135,7 @@ def test_the_seed_decides_which_jobs_a_sample_has(save, tmp_path, seed, jobs):
     assert [case["job"] for case in cases(tmp_path / "set")] == jobs
 
 
+@pytest.mark.full
 def test_a_run_names_the_app_and_does_not_advise_a_promotion(caplog):
     done = run(VERSION_1, "named", "--json")
     assert done.returncode == 0, done.stderr
@@ -142,6 +144,7 @@ def test_a_run_names_the_app_and_does_not_advise_a_promotion(caplog):
     assert "words@2 is not promoted" not in done.stderr + caplog.text
 
 
+@pytest.mark.full
 def test_a_regression_exits_with_3_and_is_in_all_reports_even_if_the_output_is_closed(tmp_path):
     reports = {kind: tmp_path / "reports" / kind for kind in ("html", "junit", "markdown")}
     reader, writer = os.pipe()
@@ -154,6 +157,7 @@ def test_a_regression_exits_with_3_and_is_in_all_reports_even_if_the_output_is_c
     assert all("words" in path.read_text() and "diverged" in path.read_text().lower() for path in reports.values())
 
 
+@pytest.mark.full
 def test_a_changed_input_of_a_recorded_step_fails():
     done = run(VERSION_1, "broken", "--recorded=count", "--json")
     assert done.returncode == 3, done.stderr
@@ -161,6 +165,7 @@ def test_a_changed_input_of_a_recorded_step_fails():
     assert (summary["verdict"]["decision"], summary["counts"]["changed_calls"]) == ("fail", 2)
 
 
+@pytest.mark.full
 def test_evaluate_skips_unsafe_steps_and_restores_the_app(bus, copy):
     lines = [json.dumps(dict(reversed(case.items())) | {"expected": {"note": "é"}}) for case in cases(copy)]
     (copy / "cases.jsonl").write_text("\ufeff" + "\n\n".join(lines), "utf-8")
@@ -174,6 +179,7 @@ def test_evaluate_skips_unsafe_steps_and_restores_the_app(bus, copy):
     assert app.bus is bus
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("app", "options", "verdict"),
     [(broken, {"accept": ["read:result.words"]}, "pass"), (unchanged, {"condition": "data.equal > 3"}, "fail")],
@@ -313,6 +319,7 @@ def test_import_warns_of_a_cell_that_turns_numbers_into_text(tmp_path):
     assert 'rows:3: "(2)" is not a number' in imported(tmp_path, "n,expected\n1,a\n(2),b\n3,c").stderr
 
 
+@pytest.mark.full
 def test_an_imported_set_is_judged_by_equality_or_by_a_score(tmp_path):
     app = App(replay_safe=True)
 

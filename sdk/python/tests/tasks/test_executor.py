@@ -39,6 +39,7 @@ def socket_count(pid):
     return count
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("task_count", [30, pytest.param(200, marks=pytest.mark.full)])
 @pytest.mark.parametrize("flags", [(), pytest.param(("--concurrency=4",), marks=pytest.mark.full)])
 def test_threads_and_sockets_do_not_grow_with_the_tasks(worker_command, bus, topic, tmp_path, task_count, flags):

@@ -116,6 +116,7 @@ def test_django_tasks_reconnect_after_postgresql_restarts(postgres, python, work
     assert worker.stop() == 0
 
 
+@pytest.mark.full
 def test_flask(python, worker_command):
     worker_command("flask_app")
     caller = """
@@ -125,6 +126,7 @@ print(greet.job(web.test_client().post("/greetings/Ada").json["job"]).result(120
     assert python(caller) == "Hello, Ada"
 
 
+@pytest.mark.full
 def test_fastapi(python, worker_command, tmp_path):
     (tmp_path / "tea").write_text('{"price": 2.5}')
     caller = """

@@ -10,6 +10,7 @@ from arqonbus.capacity import cuda
 from .releasing import TIMEOUT, wait_until
 
 
+@pytest.mark.full
 def test_workers_share_the_cards_that_both_see_without_naming_a_pool(lab):
     lab.start("--task=hold", "--offer=gpu=1", "--offer=vram_gb=24", CUDA_VISIBLE_DEVICES="GPU-01")
     lab.occupy("first")
@@ -43,6 +44,7 @@ def test_without_a_driver_the_variable_names_the_devices(monkeypatch, tmp_path, 
     assert cuda.visible_devices() == devices
 
 
+@pytest.mark.full
 def test_cached_memory_is_released_before_another_process_gets_the_card(lab):
     lab.start("--task=look_up", "--offer=gpu=1", TORCH="")
     lab.start("--task=look_up_many", "--offer=gpu=1", TORCH="", WARM_UP="")
@@ -52,6 +54,7 @@ def test_cached_memory_is_released_before_another_process_gets_the_card(lab):
     assert len(set(processes)) == 2
 
 
+@pytest.mark.full
 def test_an_unrecoverable_error_fails_one_job_and_replaces_the_process(lab):
     lab.start("--task=look_up", "--offer=gpu=1", TORCH="")
     first = lab.look_up.submit(0).result(TIMEOUT)
@@ -61,6 +64,7 @@ def test_an_unrecoverable_error_fails_one_job_and_replaces_the_process(lab):
     assert [job.result(TIMEOUT) for job in backlog][-1] != first
 
 
+@pytest.mark.full
 def test_the_replacement_after_an_unrecoverable_error_does_not_wait_for_a_long_job(lab):
     lab.start("--task=hold", "--task=launch", "--offer=gpu=2")
     lab.occupy("long")
@@ -70,6 +74,7 @@ def test_the_replacement_after_an_unrecoverable_error_does_not_wait_for_a_long_j
     (lab.home / "long").unlink()
 
 
+@pytest.mark.full
 def test_the_other_jobs_of_a_batch_survive_an_unrecoverable_error(lab):
     bad, *others = [lab.look_up_many.submit(index) for index in range(-1, 3)]
     lab.start("--task=look_up_many", "--offer=gpu=1", TORCH="")

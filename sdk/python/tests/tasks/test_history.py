@@ -8,6 +8,7 @@ import duckdb
 import numpy
 import polars
 import pyarrow
+import pytest
 
 from arqonbus import BusClient
 
@@ -48,6 +49,7 @@ def test_each_job_has_one_row_however_it_ended(bus, local_bus, jobs, tmp_path):
     assert [len(bus.history(jobs, **{bound: retried}).to_pandas()) for bound in ("since", "until")] == [1, 6]
 
 
+@pytest.mark.full
 def test_results_in_reverse_order_find_their_jobs_in_bounded_batches(bus, jobs):
     padding = "x" * 900_000
     bus.publish_many(jobs, [{"n": n, "padding": padding * (n < 20)} for n in range(45)])

@@ -86,6 +86,7 @@ def test_fields_that_a_model_does_not_write_are_compared(app, other):
     assert refused(once.call(other))
 
 
+@pytest.mark.full
 def test_sets_are_written_alike_in_every_process():
     script = "from arqonbus.values.codec import dumps; print(dumps([set('abcd'), {frozenset('az'), frozenset('by')}]))"
     outputs = {

@@ -38,6 +38,7 @@ def define(app, version, way, runs, **declaration):
     return decide
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["handover", "join", "submit"])
 @pytest.mark.parametrize("declaring", ["1", "2"])
 def test_an_unsafe_step_runs_again_only_for_a_named_version(app, way, declaring):
@@ -50,12 +51,14 @@ def test_an_unsafe_step_runs_again_only_for_a_named_version(app, way, declaring)
     assert runs == ["ann", "ann"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["handover", "join", "submit", "map"])
 def test_safe_steps_are_recomputed(app, way):
     for version in "12":
         assert define(app, version, way, [], replay_safe=True).map(["ann"], name="jan").results() == [version]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["handover", "join", "submit", "map"])
 def test_an_undeclared_step_runs_again_only_for_a_named_version(app, way):
     runs = []

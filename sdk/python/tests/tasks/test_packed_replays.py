@@ -86,6 +86,7 @@ def recorded(request, local_bus, tmp_path_factory):
         yield desk, runs
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("changed", "verdict", "equal_count"), [((), "pass", 1), (("result",), "fail", 0)])
 def test_an_evaluation_set_compares_arrays(recorded, changed, verdict, equal_count):
     desk, _ = recorded
@@ -95,6 +96,7 @@ def test_an_evaluation_set_compares_arrays(recorded, changed, verdict, equal_cou
     assert (result.verdict, result.summary["counts"]["equal"]) == (verdict, equal_count), result.summary
 
 
+@pytest.mark.full
 def test_a_release_finds_each_changed_array_and_passes_an_unchanged_version(recorded):
     desk, live_runs = recorded
     desk.start("2", pipeline(desk.name, [], ("member", "side call", "result")))
@@ -165,6 +167,7 @@ def test_a_restored_job_and_its_history_have_the_arrays(app, local_bus, tmp_path
     assert json.loads(row["result"])[0]["data"] == (~FRAME).tolist()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("array", "is_inline"), [(np.zeros(1_100_000, "int64"), True), (np.full(500_000, 0.1, "float32"), False)]
 )

@@ -40,6 +40,7 @@ def stored_size(bus, topic, offset):
     return len(bus.get_artifact(artifact))
 
 
+@pytest.mark.full
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(arrays.arrays(st.sampled_from(DTYPES), st.sampled_from([(32,), (2, 1, 150)])))
 def test_rust_writes_the_json_that_python_writes_and_reads_it_back(array):
@@ -74,6 +75,7 @@ def test_values_at_any_depth_travel_as_their_bytes_in_both_directions(app, bus):
         assert size < stored_size(bus, topic, 0) < size + 2_000
 
 
+@pytest.mark.full
 def test_every_other_reader_gets_the_json(app, bus, local_bus):
     @app.task
     def echo(image: np.ndarray) -> list[np.ndarray]:
@@ -132,6 +134,7 @@ def test_what_fits_in_a_record_stays_json(app):
     assert echo.call(fitting).payload == codec.dumps({"value": fitting}, form="exact")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", [Any, dict, dict[str, Any]])
 def test_a_dict_that_looks_like_a_tag_arrives_unchanged(app, kind):
     @app.task

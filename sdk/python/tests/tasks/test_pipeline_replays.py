@@ -149,6 +149,7 @@ def letters(task, version):
     return split
 
 
+@pytest.mark.full
 def test_final_results_are_compared_and_live_topics_stay_unchanged(pipeline):
     pipeline.record(letters, ["a bb", "ccc a", "", "a lost", "a broken", "a never"])
     pipeline.deploy(letters, "2", "only")
@@ -160,6 +161,7 @@ def test_final_results_are_compared_and_live_topics_stay_unchanged(pipeline):
     assert pipeline.end_offsets() == before
 
 
+@pytest.mark.full
 def test_a_recursion_with_nested_and_empty_joins_is_one_job(pipeline):
     def define(task, version):
         @task()
@@ -180,6 +182,7 @@ def test_a_recursion_with_nested_and_empty_joins_is_one_job(pipeline):
     assert (report.counts, report.verdict) == ({"equal": 3}, "pass")
 
 
+@pytest.mark.full
 def test_joins_that_nest_without_end_are_unjudged(pipeline):
     def define(task, version):
         @task()
@@ -195,6 +198,7 @@ def test_joins_that_nest_without_end_are_unjudged(pipeline):
     assert "nest more than 64 deep" in report.reasons
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_recorded", [False, True])
 def test_calls_and_joined_results_may_be_large(pipeline, is_recorded):
     def define(task, version):
@@ -240,6 +244,7 @@ def test_a_baseline_runs_all_steps_again_on_the_recorded_versions(pipeline):
     assert Counter(replayed) == {("2", "1"): 3, ("1", "1"): 3}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("reason", ["not replay_safe", "--recorded"])
 def test_a_recorded_step_is_not_run_and_a_changed_input_is_unjudged(pipeline, reason):
     charged = []
@@ -304,6 +309,7 @@ class Held:
         return driver
 
 
+@pytest.mark.full
 def test_a_step_waits_for_a_worker_that_has_opted_in_and_while_the_replay_is_paused(pipeline):
     steps = Held()
     live = pipeline.record(steps, [1])
@@ -323,6 +329,7 @@ def test_a_step_waits_for_a_worker_that_has_opted_in_and_while_the_replay_is_pau
     assert pipeline.finish(driver).counts == {"equal": 1}
 
 
+@pytest.mark.full
 def test_cancelling_stops_the_driver_and_deleting_removes_the_journal(pipeline):
     def journals():
         topics = [it["topic"] for it in pipeline.run("topic", "list")["topics"]]

@@ -83,6 +83,7 @@ def letters(local_bus, bus):
         yield Letters(local_bus, bus, stack)
 
 
+@pytest.mark.full
 def test_an_app_is_promoted_by_the_final_results_of_its_pipeline(letters):
     letters.deploy("1")
     letters.deploy("2", words=lambda text: text.split()[:2])
@@ -107,6 +108,7 @@ def test_an_app_is_promoted_by_the_final_results_of_its_pipeline(letters):
         letters.run("replay", "run", f"{manifests}/0/0")
 
 
+@pytest.mark.full
 def test_each_job_names_the_step_at_which_it_diverged(letters):
     letters.deploy("1")
     letters.deploy(
@@ -133,6 +135,7 @@ def test_each_job_names_the_step_at_which_it_diverged(letters):
     assert "passes all" in letters.promote("2", "--dry-run", "--if", "data.run_time_ratio > 0", accepted)
 
 
+@pytest.mark.full
 def test_changed_calls_need_a_limit_and_recorded_steps_are_no_evidence(letters):
     letters.deploy("1")
     letters.deploy("2", words=lambda text: text.replace("e", "x").split())
@@ -146,6 +149,7 @@ def test_changed_calls_need_a_limit_and_recorded_steps_are_no_evidence(letters):
     assert "passes all" in letters.promote("2", *waiver, "--if", "data.changed_calls <= 1", "--dry-run")
 
 
+@pytest.mark.full
 def test_one_later_step_is_promoted_if_its_run_time_and_labels_allow(letters):
     letters.deploy("1", is_app=False, labels=["gpu"])
     letters.bus.submit(letters.size, {"word": "a"}, needs=["gpu"]).result(TIMEOUT)
@@ -196,6 +200,7 @@ def test_a_new_version_that_no_compared_job_ran_cannot_be_accepted(letters):
     assert "no job ran on a new version" in repr(diff)
 
 
+@pytest.mark.full
 def test_dropped_or_repeated_side_effects_do_not_pass(letters):
     options = {"add": lambda sizes: 0, "is_size_safe": False}
     letters.deploy("1", **options)

@@ -94,6 +94,7 @@ def test_listings_histories_and_waits_have_the_final_outcome(app, bus, local_bus
     assert bus.history(topic, pipeline=False).to_pandas().outcome[0] == "handed-over"
 
 
+@pytest.mark.full
 def test_status_and_history_do_not_follow_a_chain_step_by_step(app, bus, monkeypatch):
     @app.task(partitions=3)
     def down(n: int) -> int | Call[int]:

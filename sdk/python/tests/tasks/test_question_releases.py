@@ -68,6 +68,7 @@ def findings(desk, document):
     return sorted(it["name"].replace(f"{desk.name}-", "") for it in document["findings"] if it["state"] == "open")
 
 
+@pytest.mark.full
 def test_the_old_version_retires_while_a_question_is_open_and_the_new_one_continues(desk):
     old, [waiting] = go_live(desk, 4, 1)
     new = desk.start("2", refunds(desk.name))
@@ -88,6 +89,7 @@ def test_the_old_version_retires_while_a_question_is_open_and_the_new_one_contin
     assert [step["version"] for step in shown["pipeline"]["steps"]] == ["1", "2", "2"]
 
 
+@pytest.mark.full
 def test_a_canary_is_promoted_while_its_pipelines_wait_for_answers(desk):
     app, _ = go_live(desk, 4, 0)
     desk.start("2", refunds(desk.name))
@@ -101,6 +103,7 @@ def test_a_canary_is_promoted_while_its_pipelines_wait_for_answers(desk):
     wait_until(lambda: desk.status("1")["phase"] == "retired")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
@@ -163,6 +166,7 @@ def go_live_with_joins(desk, open_count):
     return started
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("change", "problem"),
     [
@@ -187,6 +191,7 @@ def test_a_release_that_may_break_waiting_joins_needs_their_finding_accepted(des
     assert (code, "other parameters in version 1" in output) == (0, "function" in change), output
 
 
+@pytest.mark.full
 def test_waiting_joins_continue_on_versions_that_add_an_optional_parameter(desk):
     old, [waiting] = go_live_with_joins(desk, 1)
     desk.start("2", payments(desk.name, pay_with_optional))
@@ -204,6 +209,7 @@ def test_waiting_joins_continue_on_versions_that_add_an_optional_parameter(desk)
     assert "pay:waiting-joins" not in findings(desk, desk.release("3")[1])
 
 
+@pytest.mark.full
 def test_parameters_are_unknown_without_the_live_workers_and_a_hotfix_only_warns(desk):
     old, _ = go_live_with_joins(desk, 1)
     old.stop()
@@ -214,6 +220,7 @@ def test_parameters_are_unknown_without_the_live_workers_and_a_hotfix_only_warns
     assert (code, "it is unknown whether its parameters" in errors) == (0, True), errors
 
 
+@pytest.mark.full
 def test_a_join_that_begins_to_wait_during_a_canary_stops_its_completion(desk):
     app, _ = go_live_with_joins(desk, 0)
     desk.start("2", payments(desk.name, pay_with_required, arguments=lambda amount: [amount, "EUR"]))
@@ -233,6 +240,7 @@ def test_a_release_is_not_evaluated_by_pipelines_that_all_wait_for_an_answer(des
     assert (code, findings(desk, document)) == (1, [f"{desk.name}:untested"])
 
 
+@pytest.mark.full
 def test_an_evaluation_set_has_the_answers(local_bus, tmp_path):
     with ExitStack() as stack:
         desk = Deployment(local_bus, "saved", tmp_path, stack)

@@ -135,6 +135,7 @@ def test_an_expired_or_cancelled_question_takes_no_answer(approve):
         approve.options(ttl=0.2).submit(Refund(3)).result(TIMEOUT)
 
 
+@pytest.mark.full
 def test_pending_lists_delayed_large_and_many_questions_oldest_first(approve):
     delayed = approve.options(delay=0.05).submit(Refund(-1))
     while delayed.status().state == "scheduled":

@@ -127,6 +127,7 @@ def await_checks(bus, monkeypatch):
     return wait
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_named", [False, True])
 def test_the_running_code_wins_once_the_other_is_gone(bus, topic, await_checks, is_named):
     kept, dropped, added, foreign = (f"{topic}-{it}" for it in ("kept", "dropped", "added", "foreign"))

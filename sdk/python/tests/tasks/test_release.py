@@ -61,6 +61,7 @@ def replay_count(shop):
     return sum(replay["name"].startswith(f"{shop.name}-") for replay in replays)
 
 
+@pytest.mark.full
 def test_an_upgrade_needs_declarations_and_says_when_the_old_workers_can_stop(shop):
     mailed = []
     go_live(shop, mailed=mailed)
@@ -91,6 +92,7 @@ def test_an_upgrade_needs_declarations_and_says_when_the_old_workers_can_stop(sh
     assert "has since been replaced" in shop.release("1")[1]["reason"]
 
 
+@pytest.mark.full
 def test_an_upgrade_without_a_step_to_run_needs_the_file(shop):
     go_live(shop, replay_safe=False)
     shop.start("2", tasks(shop, hand_over), replay_safe=False)
@@ -102,6 +104,7 @@ def test_an_upgrade_without_a_step_to_run_needs_the_file(shop):
     assert (code, len(document["unevaluated"])) == (0, 2)
 
 
+@pytest.mark.full
 def test_an_interrupted_release_continues_its_replay_and_its_canary(shop):
     app = go_live(shop)
     has_started, may_end = threading.Event(), threading.Event()
@@ -126,6 +129,7 @@ def test_an_interrupted_release_continues_its_replay_and_its_canary(shop):
     assert (code, document["reports"][0]["summary"]["counts"]["equal"], replay_count(shop)) == (0, 12, 1)
 
 
+@pytest.mark.full
 def test_an_undo_takes_back_limits_and_schedules_and_is_not_released_again(shop):
     queue = f"{shop.name}-order.jobs"
     go_live(shop)
@@ -159,6 +163,7 @@ def in_a_pool(mail, n):
         return pool.submit(submit, mail, n).result()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("order", "expected"),
     [
@@ -194,6 +199,7 @@ def test_side_calls_are_compared_in_a_single_queue_and_in_a_saved_set(shop, orde
     assert shop.bus.offset_at(f"{shop.name}-mail.jobs", 0, "latest") == 12
 
 
+@pytest.mark.full
 def test_a_pending_call_is_compared_and_a_score_accepts_it_only_if_it_reads_calls(shop):
     def later(text):
         return lambda mail, n: mail.options(delay=3_600).call(text)
@@ -209,6 +215,7 @@ def test_a_pending_call_is_compared_and_a_score_accepts_it_only_if_it_reads_call
     assert shop.release("2")[0] == 0
 
 
+@pytest.mark.full
 def test_recording_never_fails_a_live_job(shop):
     shop.bus.create_topic(topic := f"{shop.name}.events")
 
@@ -223,6 +230,7 @@ def test_recording_never_fails_a_live_job(shop):
     assert shop.bus.offset_at(topic, 0, "latest") == 2 * 2_001
 
 
+@pytest.mark.full
 def test_a_call_that_both_versions_skip_in_a_replay_passes_and_is_reported(shop):
     go_live(shop, guarded)
     shop.start("2", tasks(shop, guarded), replay_safe=True)
@@ -259,6 +267,7 @@ def test_a_replayed_job_cannot_write_from_a_subprocess_or_after_its_end(shop):
     assert shop.bus.offset_at(f"{shop.name}-mail.jobs", 0, "latest") == 0
 
 
+@pytest.mark.full
 def test_the_replay_of_replaced_workers_is_no_evidence(shop):
     go_live(shop)
     broken = shop.start("2", tasks(shop, lambda mail, n: n), replay_safe=True)
@@ -269,6 +278,7 @@ def test_the_replay_of_replaced_workers_is_no_evidence(shop):
     assert shop.release("2")[0] == 0
 
 
+@pytest.mark.full
 def test_a_canary_waits_for_the_step_that_no_replay_has_run(shop):
     def later(mail, n):
         mail.options(delay=3_600).submit("user")

@@ -49,6 +49,7 @@ def desk(local_bus, tmp_path):
         yield Desk(local_bus, f"desk{next(_numbers)}", tmp_path, stack)
 
 
+@pytest.mark.full
 def test_a_score_does_not_read_the_recorded_answer_to_an_ignored_argument(desk):
     def define(task, version):
         send = task("send", replay_safe=False)(lambda reply="": {"reply": reply})
@@ -68,6 +69,7 @@ def test_a_score_does_not_read_the_recorded_answer_to_an_ignored_argument(desk):
     assert "score those instead" in report["reasons"]["score_uncertain"]
 
 
+@pytest.mark.full
 def test_a_failure_on_a_recorded_input_is_not_evaluated_and_hides_no_earlier_change(desk):
     def define(task, version):
         def decide(amount: int, currency: str) -> bool:
@@ -89,6 +91,7 @@ def test_a_failure_on_a_recorded_input_is_not_evaluated_and_hides_no_earlier_cha
     assert [it["topic"].split("-")[1] for it in report["about"]["steps"]] == ["route.jobs", "decide.jobs", "load.jobs"]
 
 
+@pytest.mark.full
 def test_a_recorded_handover_to_a_removed_task_is_not_equal(desk):
     def define(task, version):
         decide = task("decide" if version == "1" else "judge")(lambda n=0: (n < 5) == (version == "1"))
@@ -109,6 +112,7 @@ def test_results_that_the_live_version_does_not_reproduce_need_a_baseline(desk):
     assert list(desk.refused(define)["reasons"]) == ["baseline_needed"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("successors", [[], ["1b"]])
 def test_jobs_that_fail_on_both_versions_during_an_outage_are_no_evidence(desk, successors):
     down = set()
@@ -125,6 +129,7 @@ def test_jobs_that_fail_on_both_versions_during_an_outage_are_no_evidence(desk, 
     assert (report["summary"]["counts"]["both_failed"], list(report["reasons"])) == (1, ["outage"])
 
 
+@pytest.mark.full
 def test_jobs_with_outdated_inputs_are_no_outage(desk):
     def define(task, version):
         return task("fetch", retries=0)(lambda n=0: 1 // (version == "1" or n >= 12))

@@ -44,6 +44,7 @@ def follow(desk, document):
     return desk.arqon(*shlex.split(document["command"])[1:], "--wait=0s")
 
 
+@pytest.mark.full
 def test_an_acceptance_covers_one_path_of_one_version(desk):
     def answer(greeting, limit):
         return lambda n: {"greeting": greeting, "refund": n < limit}
@@ -75,6 +76,7 @@ def test_a_false_condition_is_a_failure_in_every_report(desk):
     assert 'failures="0"' not in (desk.directory / "report.xml").read_text()
 
 
+@pytest.mark.full
 def test_one_command_releases_a_repair_with_a_new_and_a_removed_task(desk):
     go_live(desk, lambda n: n // 0, idle=lambda: 0, old=lambda: 0)
     start(desk, "2", answer=lambda n: n, idle=lambda: 0, new=lambda: 0)
@@ -85,6 +87,7 @@ def test_one_command_releases_a_repair_with_a_new_and_a_removed_task(desk):
     assert (code, desk.status("2")["phase"]) == (0, "live"), errors
 
 
+@pytest.mark.full
 def test_a_hotfix_runs_no_replay_and_needs_an_override_after_a_refusal(desk):
     go_live(desk, lambda n: n)
     runs = []
@@ -114,6 +117,7 @@ def test_a_task_that_is_no_longer_replay_safe_is_untested(desk):
     assert follow(desk, document)[0] == 0
 
 
+@pytest.mark.full
 def test_an_undo_ends_an_override(desk):
     go_live(desk, lambda n: n)
     start(desk, "2", answer=lambda n: -1)
@@ -129,6 +133,7 @@ def test_an_undo_ends_an_override(desk):
     assert desk.release("2", "--retry", f"--accept={desk.name}-answer:result")[0] == 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("was_undone", [False, True])
 def test_an_undo_stops_the_release_of_a_version_that_was_live_before(desk, was_undone):
     undone = []
@@ -149,6 +154,7 @@ def test_an_undo_stops_the_release_of_a_version_that_was_live_before(desk, was_u
     assert desk.release(former, "--retry")[0] == 0
 
 
+@pytest.mark.full
 def test_more_jobs_of_another_queue_end_no_refusal(desk):
     go_live(desk, lambda n: n, other=lambda n: n)
     app = start(desk, "2", answer=lambda n: min(n, 2), other=lambda n: n)
@@ -161,6 +167,7 @@ def test_more_jobs_of_another_queue_end_no_refusal(desk):
     desk.local.run("app", "promote", name, f"--accept={answer}:result")
 
 
+@pytest.mark.full
 def test_a_smaller_sample_ends_a_refusal_only_if_it_has_all_jobs(desk):
     go_live(desk, lambda n: n)
     wrong = {0}

@@ -51,6 +51,7 @@ def recording(replayed, function=lambda n: n):
     return run
 
 
+@pytest.mark.full
 def test_the_jobs_of_earlier_versions_run_on_the_live_one(desk):
     first, second = [], []
     task = go_live(desk, recording(first), range(20))
@@ -82,6 +83,7 @@ def test_a_live_version_that_runs_no_replays_is_compared_by_its_own_results(desk
     assert (code, counts(document)["changed"], replayed) == (3, 3, [])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("job_count", [400, pytest.param(10_400, marks=pytest.mark.full)])
 def test_a_sample_has_new_old_and_rare_failed_jobs(desk, job_count):
     def rate(n):
@@ -99,6 +101,7 @@ def test_a_sample_has_new_old_and_rare_failed_jobs(desk, job_count):
     assert sum(n >= job_count * 0.9 for n in replayed) >= 10
 
 
+@pytest.mark.full
 def test_a_rare_step_is_sampled_through_its_pipelines_and_a_plan_grows_by_what_is_reached(desk):
     def tasks(version):
         def define(app):
@@ -150,6 +153,7 @@ def test_an_app_that_is_too_large_to_release_does_not_start():
         app.start()
 
 
+@pytest.mark.full
 def test_a_baseline_runs_the_jobs_of_earlier_versions_on_the_live_one(desk):
     second = []
     go_live(desk, lambda n: n, range(20))
@@ -196,6 +200,7 @@ def test_commands_that_are_replay_safe_accept_replays_by_default(desk):
     assert (code, counts(document)["changed"]) == (3, 1)
 
 
+@pytest.mark.full
 def test_the_jobs_on_which_a_version_was_refused_stay_in_its_sample(desk):
     task = go_live(desk, lambda n: n, [0, 1, 2, -1])
     start(desk, "2", abs)

@@ -54,6 +54,7 @@ def count(bus, task, state):
     return len(list(bus.list_jobs(task.topic, state=state, pipeline=False)))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_sweep", [False, True])
 def test_a_repeated_map_resumes_at_the_failed_steps(app, bus, chain, is_sweep):
     def repeat():
@@ -98,6 +99,7 @@ def test_a_caller_that_may_not_retry_the_step_runs_only_the_first_job_again(app,
     assert "cannot be resumed" in caplog.text
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("is_join", "again"), [(False, 2), (True, 2), (False, 3), (True, 3)])
 def test_a_retried_parent_repeats_no_step_that_succeeded(app, bus, chain, monkeypatch, caplog, is_join, again):
     arguments = [2, again]

@@ -70,6 +70,7 @@ def test_comments_positions_and_unreached_code_do_not_count(original, tmp_path):
     assert digest(tmp_path, '"Dear {}", 1', '"Dear {}", 2') == original
 
 
+@pytest.mark.full
 def test_each_function_and_constant_that_it_reaches_counts(original, tmp_path):
     edits = [("= 5", "= 6"), ("top=3", "top=4"), ("Dear", "Hi"), ('"kind"', '"curt"'), ('"small"', '"large"')]
     edits += [("0.1", "0.2"), ("upper", "lower"), ("strip", "rstrip"), ('"c"}', '"d"}')]

@@ -101,6 +101,7 @@ def test_an_unchanged_version_sees_the_recorded_data_and_a_changed_step_with_eff
     assert "Steps whose code did not run: send (changed), charge, customer, reply_to." in missed
 
 
+@pytest.mark.full
 def test_a_changed_threshold_prompt_or_query_is_found_and_changed_data_is_not(desk):
     code, findings, _, calls, _ = release(desk, "2", threshold=15)
     assert (code, findings) == (3, {"call.send.text"})
@@ -119,6 +120,7 @@ def test_a_changed_threshold_prompt_or_query_is_found_and_changed_data_is_not(de
     assert release(desk, "6", column=True)[3] == {}
 
 
+@pytest.mark.full
 def test_the_release_file_runs_and_caps_steps(desk):
     desk.write_file("[step.send]\nrun = true")
     assert "not replay_safe" in release(desk, "2")[4]["reason"]
@@ -169,6 +171,7 @@ def test_a_saved_set_of_version_2_needs_no_data(local_bus, tmp_path):
         assert code == 3 and "call.send.text" in output, errors
 
 
+@pytest.mark.full
 def test_a_set_has_the_large_values_and_the_artifacts_of_its_steps(app, local_bus, tmp_path):
     def define(app):
         @app.step(replay_safe=True)

@@ -31,6 +31,7 @@ def restored(fixture: Path) -> Iterator[LocalBus]:
         yield local
 
 
+@pytest.mark.full
 def test_open_jobs_get_their_arrays_and_tables(restored: LocalBus) -> None:
     received: list[dict[str, Any]] = []
     app = values.create_app("2", received, url=restored.url, token=restored.token)
@@ -62,6 +63,7 @@ def test_events_keep_their_arrays(restored: LocalBus) -> None:
             numpy.testing.assert_array_equal(event.array(), expected, strict=True)
 
 
+@pytest.mark.full
 def test_the_evaluation_set_passes(fixture: Path) -> None:
     result = evaluate(fixture / "evaluation-set", values.create_app("3", []), replays="only")
     result.assert_passed()

@@ -164,6 +164,7 @@ def test_a_wrong_option_fails_at_the_decorator(options):
     assert refused.value.field in options
 
 
+@pytest.mark.full
 def test_a_map_is_stored_at_once_and_can_be_attached_to(app, bus):
     @app.task(partitions=3)
     def add(x: int, y: int) -> int:

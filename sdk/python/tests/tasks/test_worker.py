@@ -59,6 +59,7 @@ def await_line(pipe, part):
     assert any(part in line for line in pipe), part
 
 
+@pytest.mark.full
 def test_processes_share_the_jobs_and_finish_them_after_ctrl_c(worker, bus, jobs):
     process, submitted = worker("tasks:app", "--processes", "2"), [bus.submit(jobs, {}) for _ in range(2)]
     for _ in submitted:
@@ -91,6 +92,7 @@ def test_a_process_that_crashes_or_hangs_is_replaced_and_other_jobs_finish(worke
     assert held.result(60).json() != replacement and held.result().cause.attempt == 2
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [

@@ -74,6 +74,7 @@ def test_a_failed_clean_up_is_the_exit_code(write, worker_command):
     assert worker.stop() == 1 and "cleaned up" in worker.output
 
 
+@pytest.mark.full
 def test_max_jobs_replaces_a_process_without_using_attempts(write, worker_command, bus, jobs, tmp_path):
     write("@app.setup\ndef connect():\n    assert not os.path.exists('down')", options="parallelism=1")
     submitted = [bus.submit(jobs, {"after": after}) for after in (".", "go", ".", ".", ".")]
@@ -110,6 +111,7 @@ def parent() -> bool:
     assert bus.submit(parents, {}).result(TIMEOUT).json() is False
 
 
+@pytest.mark.full
 def test_long_jobs_do_not_pile_up_spent_processes(write, worker_command, bus, jobs, tmp_path):
     write(options="parallelism=1")
     submitted = [bus.submit(jobs, {"after": "go"}) for _ in range(3)]
@@ -167,6 +169,7 @@ def transaction(job):
     assert "committed" not in worker.output and "ERROR" not in worker.output
 
 
+@pytest.mark.full
 def test_idle_exit_waits_for_all_processes(write, worker_command, bus, jobs, tmp_path):
     write()
     job = bus.submit(jobs, {"after": "go"})
@@ -209,6 +212,7 @@ def test_an_outage_is_not_idleness(write, worker_command, local_bus):
     assert worker.process.wait(TIMEOUT) == 0
 
 
+@pytest.mark.full
 def test_reload_follows_an_imported_module_and_survives_a_syntax_error(write, worker_command, tmp_path):
     write("import words\nprint(words.WORD)")
     (tmp_path / "words.py").write_text("WORD = 'alpha'")
@@ -222,6 +226,7 @@ def test_reload_follows_an_imported_module_and_survives_a_syntax_error(write, wo
     assert worker.stop() == 0 and "gamma" in worker.output
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("handler_level", [None, "NOTSET", "ERROR"])
 def test_a_logging_configuration_does_not_silence_the_worker(write, worker_command, bus, jobs, handler_level):
     config = {"version": 1}

@@ -17,6 +17,7 @@ def tree(local_bus, reference, *options):
     return jobs(json.loads(local_bus.run("trace", reference, "--json", *options)))
 
 
+@pytest.mark.full
 def test_recursive_joins_finish_with_one_slot_each(app):
     @app.task(parallelism=1)
     def total(parts: list[int]) -> int:
@@ -32,6 +33,7 @@ def test_recursive_joins_finish_with_one_slot_each(app):
     assert total.join([]).submit().result() == 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["attempt", "job retry", "dead retry"])
 def test_a_parent_that_fails_after_starting_its_step_starts_it_once(app, bus, local_bus, monkeypatch, way):
     numbers, hand_over = itertools.count(), Call._hand_over

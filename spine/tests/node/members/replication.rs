@@ -19,6 +19,7 @@ async fn wait_for_replicas(cluster: &Cluster, via: usize, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lowering_and_raising_the_factor_loses_no_write() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
@@ -42,6 +43,7 @@ async fn lowering_and_raising_the_factor_loses_no_write() {
 
 /// The preferred leader's replica would otherwise be the last to go.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lowering_the_factor_drops_the_replica_of_a_dead_node_which_can_then_be_removed() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();

@@ -45,6 +45,7 @@ fn undelete(bus: &Nodes, arguments: &str, warning: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_live_target_gets_no_duplicates_and_all_events_at_reused_offsets() {
     let folder = tempfile::tempdir().unwrap();
     let bus = start(folder.path(), &[1]);
@@ -67,6 +68,7 @@ fn a_live_target_gets_no_duplicates_and_all_events_at_reused_offsets() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_whole_circuit_continues_after_a_failover_although_the_backup_is_newer_than_its_deletion() {
     let folder = tempfile::tempdir().unwrap();
     let mut bus = start(folder.path(), &[1, 2, 3]);
@@ -87,6 +89,7 @@ fn a_whole_circuit_continues_after_a_failover_although_the_backup_is_newer_than_
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_edge_returns_with_its_second_end_and_derives_what_the_target_has_lost() {
     for is_source_first in [true, false] {
         let folder = tempfile::tempdir().unwrap();
@@ -107,6 +110,7 @@ fn an_edge_returns_with_its_second_end_and_derives_what_the_target_has_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_edge_that_would_repeat_events_is_resumed_only_by_name() {
     let folder = tempfile::tempdir().unwrap();
     let bus = start(folder.path(), &[1]);
@@ -123,6 +127,7 @@ fn an_edge_that_would_repeat_events_is_resumed_only_by_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_rig_gets_no_job_again() {
     let folder = tempfile::tempdir().unwrap();
     let bus = start(folder.path(), &[1]);
