@@ -115,8 +115,9 @@ def test_released_clients_lose_and_repeat_nothing(release_build, tmp_path):
     restores = ("released", find_program()), ("upgraded", find_program()), ("released", release_build.program)
     for number, (name, program) in enumerate(restores):
         data = tmp_path / f"restored-{number}"
-        options = f"--archive={data}-archive", f"--restore-from={tmp_path / name}"
-        with Cluster(program, data, *options) as cluster:
+        with Cluster(program, data, f"--archive={data}-archive") as cluster:
+            for node in NODES:
+                cluster.succeed(f"cluster restore --from={tmp_path / name} --config={data}/node-{node}.toml", program)
             cluster.start(program, *NODES)
             for topic, events in cluster.contents().items():
                 assert set(backups[name][topic]) <= set(events) <= set(stored[topic]), (name, program, topic)
