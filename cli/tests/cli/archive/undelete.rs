@@ -52,7 +52,6 @@ fn back_up(bus: &Nodes) -> u64 {
 }
 
 #[test]
-#[ignore = "slow"]
 fn queues_return_paused_with_their_results_and_ids_and_no_rig_fires_again() {
     let folder = tempfile::tempdir().unwrap();
     let bus = start(folder.path(), &[1]);

@@ -63,7 +63,6 @@ def start_drain(local, deploy_version):
     return job
 
 
-@pytest.mark.full
 def test_a_restored_pipeline_finishes_on_its_draining_version(stack, tmp_path):
     with LocalBus() as original, ExitStack() as workers:
         start_drain(original, lambda version: deploy(workers, original, version))

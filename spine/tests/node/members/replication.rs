@@ -19,7 +19,6 @@ async fn wait_for_replicas(cluster: &Cluster, via: usize, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
 async fn lowering_and_raising_the_factor_loses_no_write() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();

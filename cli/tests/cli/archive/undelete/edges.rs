@@ -45,7 +45,6 @@ fn undelete(bus: &Nodes, arguments: &str, warning: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_live_target_gets_no_duplicates_and_all_events_at_reused_offsets() {
     let folder = tempfile::tempdir().unwrap();
     let bus = start(folder.path(), &[1]);
