@@ -95,6 +95,8 @@ class Task(Generic[P, R_co, Direct_co]):
 
     def options(self, **options: Unpack[JobOptions]) -> Self:
         """Returns the task with these `JobOptions`, as in `count.options(delay=60).submit("a b")`."""
+        for name in options.keys() - JobOptions.__annotations__.keys():
+            raise TypeError(f"{name} is not a job option; expected one of {', '.join(JobOptions.__annotations__)}")
         new_event(**options)
         changed = object.__new__(type(self))
         vars(changed).update(vars(self), _signature=self._signature, _job_options=self._job_options | options)

@@ -127,7 +127,7 @@ def test_a_job_that_has_really_expired_is_retried(app):
     def double(x: int) -> int:
         return 2 * x
 
-    first = double.map([double.options(time_to_live=0.001).call(1)], name="m")
+    first = double.map([double.options(ttl=0.001).call(1)], name="m")
     app.start()
     assert "EXPIRED" in first.rows()[0]["error"]
     assert double.map([1], name="m").results() == [2]

@@ -225,6 +225,15 @@ def test_a_map_with_an_item_past_a_limit_submits_nothing(app, bus, local_bus, na
     assert list(bus.list_jobs(size.topic)) == []
 
 
+def test_an_unknown_job_option_is_refused_with_the_known_ones(app):
+    @app.task
+    def size(text: str) -> int:
+        return len(text)
+
+    with pytest.raises(TypeError, match=r"countdown is not a job option; expected one of .*\bdelay\b"):
+        size.options(countdown=5)
+
+
 def test_calls_from_asyncio_need_no_thread_once_their_queue_is_open(app, monkeypatch):
     @app.task
     def double(x: int) -> int:
