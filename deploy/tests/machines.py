@@ -38,7 +38,8 @@ STAND_INS = {
             user=$(value User)
             [ -z "$(value DynamicUser)" ] || user=61184
             group=$(value Group)
-            groups=$(echo ${group:=$user} $(value SupplementaryGroups) | tr ' ' ,)
+            group=${group:-$user}
+            groups=$(echo $group $(value SupplementaryGroups) | tr ' ' ,)
             as_user="setpriv --reuid $user --regid $group --groups $groups --no-new-privs env -i PATH=$PATH"
             for name in $(value RuntimeDirectory); do install -d -m 700 -o "$user" "/run/$name"; done
             [ -z "$(value ExecStartPre)" ] || $as_user $(value ExecStartPre)

@@ -23,7 +23,9 @@ def test_changes_work_without_the_audit_topic_and_are_recorded_when_it_returns(t
         with pytest.raises(subprocess.CalledProcessError):
             bus.run("operator", "stop", "lasers", "--now")
         assert "lasers" in bus.run("operator", "list", "--json")
-        bus.run("token", "revoke", "--subject", "eve")
+        # This one exits with 1 because the lost nodes do not confirm it.
+        with pytest.raises(subprocess.CalledProcessError):
+            bus.run("token", "revoke", "--subject", "eve")
 
         assert "\narqon_audit_pending_records 3\n" in bus.metrics(serving)
         logged = [line for line in bus.log(serving).splitlines() if "audit record is not stored" in line]

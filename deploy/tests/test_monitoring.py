@@ -290,7 +290,7 @@ def test_schedules_budgets_and_stops_are_reported(deployment):
 
 def test_every_rule_returns_data(deployment):
     # With `bool`, a comparison keeps its series whatever the threshold. This Prometheus has no history to look back at.
-    expressions = [re.sub(r" (<|<=|>|==) (?=\d)", r" \1 bool ", rule["expr"]) for rule in RULES]
+    expressions = [re.sub(r" (<|<=|>|>=|==) (?=\d)", r" \1 bool ", rule["expr"]) for rule in RULES]
     expressions = [text for text in expressions if "kube_" not in text]
     deployment.wait_for_data(with_selectors([re.sub(r" offset \w+", "", text) for text in expressions]))
 
