@@ -593,6 +593,12 @@ impl Group {
         Duration::from_millis(self.inner.liveness.silence_ms())
     }
 
+    /// Whether [`Self::leader_silence`] is shorter than `time`. False until the first heartbeat after the start.
+    #[must_use]
+    pub fn has_heard_leader_within(&self, time: Duration) -> bool {
+        self.inner.liveness.has_heard_within(time.as_millis() as u64)
+    }
+
     /// Sets whether this replica starts elections when it does not hear from a leader. It always votes.
     pub fn set_elections_enabled(&self, is_enabled: bool) {
         self.inner.liveness.may_campaign.store(is_enabled, Relaxed);

@@ -154,6 +154,11 @@ impl Liveness {
         (self.heard_ms.load(Relaxed) > 0).then(|| self.silent_since_ms() + LEADER_LEASE_MS + ELECTION_MS_MIN)
     }
 
+    /// Whether a leader was heard from in the last `time_ms`.
+    pub(crate) fn has_heard_within(&self, time_ms: u64) -> bool {
+        self.heard_ms.load(Relaxed) > 0 && self.silence_ms() < time_ms
+    }
+
     /// Whether the leader lease is still valid.
     pub(crate) fn has_lease(&self, now_ms: u64) -> bool {
         let heard_ms = self.heard_ms.load(Relaxed);
@@ -234,6 +239,12 @@ mod tests {
         liveness.record_activity();
         assert_eq!(probe_count(&liveness, 1, true, true), 30);
         assert!(liveness.openraft_heartbeat_sent_ms.load(Relaxed) <= 60_000);
+    }
+
+    #[test]
+    fn a_recent_start_does_not_count_as_a_heartbeat() {
+        assert!(!liveness(false, 1, 0).has_heard_within(u64::MAX));
+        assert!(liveness(false, 1, 1).has_heard_within(u64::MAX));
     }
 
     #[test]

@@ -1,9 +1,16 @@
 //! What a node reports about itself, for rolling restarts and for diagnosing misconfiguration.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::net::SocketAddr;
+
 use arqon_proto::wire;
 use arqon_spine::{Config, Node, StartError};
 use arqon_test_cluster::{Certificates, Cluster, authorized, batch, until};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    task::{AbortHandle, JoinSet},
+};
 
 /// Why a node is not ready; empty when it is.
 fn reason(cluster: &Cluster, index: usize) -> String {
@@ -39,6 +46,40 @@ async fn a_node_is_not_ready_without_a_quorum() {
     assert!(status == 503 && text.contains(&format!("node 1 at {}", cluster.addresses[0].peer)), "{text}");
     assert_eq!(cluster.get(2, "/healthz").await.0, 200, "the node needs no restart");
     cluster.restart(0).await;
+    cluster.wait_ready().await;
+    cluster.shutdown().await;
+}
+
+/// Forwards the connections to `from`. Aborting the task closes them all.
+async fn forward(from: SocketAddr, to: SocketAddr) -> AbortHandle {
+    let listener = TcpListener::bind(from).await.unwrap();
+    let accepting = tokio::spawn(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            let (mut incoming, _) = listener.accept().await.unwrap();
+            connections
+                .spawn(async move { copy_bidirectional(&mut incoming, &mut TcpStream::connect(to).await?).await });
+        }
+    });
+    accepting.abort_handle()
+}
+
+/// The node misses no entry, and its own connections work.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_no_peer_can_connect_to_is_not_ready() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.status(0).await.metadata_leader as usize - 1;
+    let hidden = (leader + 1) % 3;
+    cluster.stop(hidden).await;
+    let listeners = cluster.bind_unused_ports();
+    let (known, actual) = (cluster.addresses[hidden].peer, listeners.addresses().unwrap().peer);
+    cluster.nodes[hidden] = Some(Node::start_on(cluster.configs[hidden].clone(), listeners).await.unwrap());
+    let link = forward(known, actual).await;
+    cluster.wait_ready().await;
+
+    link.abort();
+    wait_for_reason(&cluster, hidden, "waiting for a heartbeat from node").await;
+    forward(known, actual).await;
     cluster.wait_ready().await;
     cluster.shutdown().await;
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   a quorum responds             checked every second, through the metadata leader
+//!   the others reach it           it receives the metadata leader's heartbeats; connections are per direction
 //!   it is a cluster member        under its local node id and metadata replica id
 //!   its replicas have caught up   with everything committed when it started, and replacement replicas are voters
 //!   it can serve                  not shutting down, no failed task or replica, not at its connection limit
@@ -49,7 +50,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Peers are asked after this long without a quorum, which is longer than an election takes.
 const DIAGNOSIS_DELAY: Duration = Duration::from_secs(3);
-/// How long a quorum's response stays valid, so that an election does not make the node unready.
+/// How long a quorum's response or a heartbeat stays valid, so that an election does not make the node unready.
 const REPORT_TTL: Duration = Duration::from_secs(5);
 
 const CATCHING_UP: &str = "the node is catching up with the metadata";
@@ -160,9 +161,26 @@ impl Readiness {
         if let Some(replacements_in_progress) = self.replacements_in_progress(&published.state) {
             return Some(replacements_in_progress);
         }
+        self.startup_lag().or_else(|| self.missing_heartbeats())
+    }
+
+    /// What the replicas still lack of what was committed at the start.
+    fn startup_lag(&self) -> Option<String> {
         let last_check = self.last_check.lock();
         (!last_check.has_caught_up)
             .then(|| last_check.lags.clone().unwrap_or_else(|| "replicas are catching up".to_owned()))
+    }
+
+    /// Reports a node that reaches the metadata leader, but would not receive its next entry.
+    fn missing_heartbeats(&self) -> Option<String> {
+        let metadata = self.router.metadata.group();
+        let leader = metadata.leader().filter(|leader| *leader != self.router.node)?;
+        (!metadata.has_heard_leader_within(REPORT_TTL)).then(|| {
+            format!(
+                "waiting for a heartbeat from node {leader}, the metadata leader; if none arrives, check that the \
+                 other nodes can connect to this node's peer address"
+            )
+        })
     }
 
     /// Why this node is cut off from the cluster: one line, including the remedy if known.
