@@ -139,8 +139,8 @@ def test_an_unapproved_daemon_is_not_ready(cluster_data: Path, tmp_path: Path) -
 
 
 @pytest.mark.full
-def test_a_daemon_is_not_ready_without_the_bus(tmp_path: Path) -> None:
-    with LocalBus() as local_bus:
+def test_a_daemon_is_not_ready_without_the_bus(cluster_data: Path, tmp_path: Path) -> None:
+    with LocalBus(cluster_data) as local_bus:
         local_bus.run("topic", "create", "lamp.jobs")
         with lamp(local_bus, tmp_path / "lamp.toml", "") as address:
             assert get(address, "/readyz") == (200, "ready\n")

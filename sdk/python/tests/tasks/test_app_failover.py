@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime
 from itertools import count, pairwise
 
 import pytest
@@ -102,12 +103,12 @@ class Search:
 
         return app
 
-    def deploy(self, version):
+    def deploy(self, version, *replay_options):
         app = self.define(version)
         app.start(replays="also")
         self.stack.callback(app.stop)
         eventually(lambda: len(self.cluster.version(version).get("queues", ())) == len(STEPS))
-        self.cluster.app("replay", f"search@{version}", "--limit-jobs", "5")
+        self.cluster.app("replay", f"search@{version}", "--limit-jobs", "5", *replay_options)
 
     def submit(self, sign=1):
         number = sign * next(self.numbers)
@@ -178,7 +179,11 @@ def test_no_pipeline_is_lost_or_changes_its_version_unless_that_is_rolled_back()
                 assert cluster.version("1")["phase"] == "draining"
             eventually(lambda: cluster.version("1")["can_stop"])
 
-        search.deploy("3")
+        # Only the results of the live version count in the verdict.
+        live_since = datetime.now(UTC).isoformat()
+        for _ in range(5):
+            search.submit().result(TIMEOUT)
+        search.deploy("3", "--from", live_since)
         with search.traffic():
             cluster.app("promote", "search@3", *CANARY)
             cluster.kill_leader()
