@@ -50,7 +50,7 @@ async fn a_node_is_not_ready_without_a_quorum() {
     cluster.shutdown().await;
 }
 
-/// Forwards the connections to `from`. Aborting the task closes them all.
+/// Accepts connections at `from`, and forwards them to `to`. Aborting the task closes them all.
 async fn forward(from: SocketAddr, to: SocketAddr) -> AbortHandle {
     let listener = TcpListener::bind(from).await.unwrap();
     let accepting = tokio::spawn(async move {
@@ -72,14 +72,15 @@ async fn a_node_that_no_peer_can_connect_to_is_not_ready() {
     let hidden = (leader + 1) % 3;
     cluster.stop(hidden).await;
     let listeners = cluster.bind_unused_ports();
-    let (known, actual) = (cluster.addresses[hidden].peer, listeners.addresses().unwrap().peer);
+    let advertised = cluster.addresses[hidden].peer;
+    let bound = listeners.addresses().unwrap().peer;
     cluster.nodes[hidden] = Some(Node::start_on(cluster.configs[hidden].clone(), listeners).await.unwrap());
-    let link = forward(known, actual).await;
+    let link = forward(advertised, bound).await;
     cluster.wait_ready().await;
 
     link.abort();
     wait_for_reason(&cluster, hidden, "waiting for a heartbeat from node").await;
-    forward(known, actual).await;
+    forward(advertised, bound).await;
     cluster.wait_ready().await;
     cluster.shutdown().await;
 }

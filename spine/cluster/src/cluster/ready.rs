@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a quorum responds             checked every second, through the metadata leader
-//!   the others reach it           it receives the metadata leader's heartbeats; connections are per direction
+//!   the leader reaches it         it receives the metadata leader's heartbeats; connections are per direction
 //!   it is a cluster member        under its local node id and metadata replica id
 //!   its replicas have caught up   with everything committed when it started, and replacement replicas are voters
 //!   it can serve                  not shutting down, no failed task or replica, not at its connection limit
@@ -136,9 +136,9 @@ impl Readiness {
         if self.router.metadata.is_outdated() {
             return self.router.metadata.freshness_problem().or_else(|| Some(CATCHING_UP.to_owned()));
         }
-        if status.leader.is_none() {
+        let Some(leader) = status.leader else {
             return Some("the metadata group has no leader".to_owned());
-        }
+        };
         let published = self.router.metadata.published();
         if published.state.nodes().is_empty() || published.lease_keys.is_empty() {
             return Some("the cluster is not bootstrapped yet".to_owned());
@@ -161,7 +161,7 @@ impl Readiness {
         if let Some(replacements_in_progress) = self.replacements_in_progress(&published.state) {
             return Some(replacements_in_progress);
         }
-        self.startup_lag().or_else(|| self.missing_heartbeats())
+        self.startup_lag().or_else(|| self.missing_heartbeats(leader))
     }
 
     /// What the replicas still lack of what was committed at the start.
@@ -172,10 +172,10 @@ impl Readiness {
     }
 
     /// Reports a node that reaches the metadata leader, but would not receive its next entry.
-    fn missing_heartbeats(&self) -> Option<String> {
-        let metadata = self.router.metadata.group();
-        let leader = metadata.leader().filter(|leader| *leader != self.router.node)?;
-        (!metadata.has_heard_leader_within(REPORT_TTL)).then(|| {
+    fn missing_heartbeats(&self, leader: NodeId) -> Option<String> {
+        let is_follower = leader != self.router.node;
+        let has_heartbeat = self.router.metadata.group().has_heard_leader_within(REPORT_TTL);
+        (is_follower && !has_heartbeat).then(|| {
             format!(
                 "waiting for a heartbeat from node {leader}, the metadata leader; if none arrives, check that the \
                  other nodes can connect to this node's peer address"
