@@ -91,6 +91,8 @@ async fn a_cancelled_job_keeps_its_key_until_its_worker_releases_it() {
     let poll = jobs.renew(wire::Renew { worker: "w".into(), wait_ms: 20_000, ..renew.clone() }, 0);
     let (notice, ()) = tokio::join!(poll, cancel(&jobs, 0));
     assert_eq!(notice.unwrap().lost, held.leases);
+    let listed = jobs.describe_job(&wire::DescribeJob { list_cancelled: true, ..Default::default() }).await.unwrap();
+    assert_eq!(listed.cancelled_jobs.unwrap().offsets, [0], "a backup records it while it holds its key");
 
     let renewed = jobs.renew(wire::Renew { leases: held.leases.clone(), ..renew }, 0).await.unwrap();
     assert_eq!(renewed.lost, held.leases);

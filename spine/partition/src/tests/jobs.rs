@@ -353,6 +353,7 @@ async fn a_job_cancelled_in_any_state_has_only_the_cancelled_result() {
     for (offset, is_cancelled) in [(1, true), (2, true), (3, false), (4, true)] {
         let known = cancel(&jobs, offset).await.unwrap();
         assert_eq!((known.state(), known.cancelled), (JobState::Done, is_cancelled), "job {offset}");
+        assert_eq!(jobs.replica().machine.lock().state.jobs().is_cancelled(offset), is_cancelled, "job {offset}");
     }
     assert_eq!(code(result_of(&answers, &running).await), ErrorCode::Duplicate);
     assert_eq!(jobs.ack(ack(&[running])).await.unwrap().lost.len(), 1);

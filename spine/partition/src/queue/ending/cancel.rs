@@ -1,15 +1,17 @@
 //! Job cancellation.
 //!
 //! ```text
-//!   request --an entry stops delivery of the job--> its result is written --> response
+//!   request --an entry stops delivery of the job--> its result is written --> an entry records it --> response
 //!                                                      '--a worker's result exists--> response: already done
 //! ```
+//!
+//! Edges and topic backups read that record, so they treat the job as cancelled as soon as the client is told.
 //!
 //! If the job has just been rewritten at another offset when the entry is applied, the cancellation is retried there.
 //!
 //! A worker that is running the job gets a notice. If later jobs wait for it, because of its key or a concurrency limit,
-//! the job is settled only when that worker releases it or its lease ends (`GroupTimers::holds`). The result and the
-//! response do not wait for that.
+//! the job is settled only when that worker releases it or its lease ends (`GroupTimers::holds`). The result, the
+//! record and the response do not wait for that.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +57,7 @@ enum Plan {
     Reject(Error),
     /// The job has already ended; `true` if it was cancelled.
     Done(bool),
-    /// Its result is already being written.
+    /// Its result is already being written, or recorded as a cancellation.
     Wait(String),
     /// These groups have it leased or pending, under these attempts.
     End(Vec<(String, u32)>),
@@ -178,11 +180,7 @@ impl<'a> Cancellations<'a> {
         if jobs.is_scheduled(offset) {
             return Plan::Withdraw(due_ms);
         }
-        // Its result is stored and this entry removes it from the queue, so there will be no later notification.
-        let finalized = |group: &str| {
-            let is_it = |(job, _): &&(EndedJob, bool)| job.offset == offset && job.group == group;
-            finalizer.finalized.iter().find(is_it).map(|(_, is_cancelled)| Plan::Done(*is_cancelled))
-        };
+        let done = Plan::Done(jobs.is_cancelled(offset));
         let mut held = Vec::new();
         let mut is_ending = None;
         let is_done = jobs.is_parked(offset) || shared.state.is_settled_by_groups(offset);
@@ -196,11 +194,13 @@ impl<'a> Cancellations<'a> {
                 is_ending.get_or_insert_with(|| group.to_owned());
             }
         }
-        match is_ending {
+        match is_ending.or_else(|| jobs.withdrawn().contains_key(&offset).then(String::new)) {
             _ if !held.is_empty() => Plan::End(held),
-            Some(group) => finalized(&group).unwrap_or(Plan::Wait(group)),
-            None if jobs.withdrawn().contains_key(&offset) => finalized("").unwrap_or(Plan::Wait(String::new())),
-            None if is_done => Plan::Done(jobs.is_cancelled(offset)),
+            group if finalizer.records_cancellation(offset) => Plan::Wait(group.unwrap_or_default()),
+            // Its result is stored, so there will be no later notification.
+            Some(group) if finalizer.has_result(&group, offset) => done,
+            Some(group) => Plan::Wait(group),
+            None if is_done => done,
             None if jobs.withdrawn().len() >= limits::WITHDRAWN_COUNT_MAX => Plan::Reject(overloaded(
                 "too many cancelled or expired jobs are waiting for their results to be written",
             )),
@@ -227,13 +227,20 @@ impl<'a> Cancellations<'a> {
         }
     }
 
-    /// Responds to the cancellations of jobs whose results are now stored.
+    /// Responds to the requests for jobs whose stored result is not a cancellation.
     pub(crate) fn on_finalized(&mut self, results: &[(EndedJob, Finalized)]) {
-        for (job, finalized) in results.iter().filter(|(_, finalized)| *finalized != Finalized::Unwritten) {
+        for (job, _) in results.iter().filter(|(_, finalized)| *finalized == Finalized::Ended) {
             let is_this = |ending: &mut (String, u64, Cancel)| ending.0 == job.group && ending.1 == job.offset;
             for (_, _, cancel) in self.ending.extract_if(.., is_this) {
-                let _ = cancel.reply.send(Ok(*finalized == Finalized::Cancelled));
+                let _ = cancel.reply.send(Ok(false));
             }
+        }
+    }
+
+    /// Responds to the requests for the jobs that an applied entry has recorded as cancelled. `offsets` is sorted.
+    pub(crate) fn on_cancelled(&mut self, offsets: &[u64]) {
+        for (_, _, cancel) in self.ending.extract_if(.., |(_, offset, _)| offsets.binary_search(offset).is_ok()) {
+            let _ = cancel.reply.send(Ok(true));
         }
     }
 

@@ -29,8 +29,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Finalizer {
     pub(crate) running: Option<BoxFuture<'static, Vec<(EndedJob, Finalized)>>>,
-    /// Jobs that have a result but are still in the queue, each with whether the result is a cancellation.
-    pub(crate) finalized: Vec<(EndedJob, bool)>,
+    /// Jobs that have a result but are still in the queue.
+    finalized: Vec<EndedJob>,
+    /// Jobs whose result is a cancellation that no applied entry has recorded yet.
+    cancelled: BTreeSet<u64>,
     retry_at: Option<Instant>,
 }
 
@@ -40,15 +42,12 @@ impl Finalizer {
         if self.running.is_some() || self.retry_at.is_some_and(|at| at > now) {
             return;
         }
-        let is_free = |group: &str, offset: u64| {
-            !self.finalized.iter().any(|(job, _)| job.offset == offset && job.group == group)
-        };
         let dead = timers
             .by_group
             .iter()
             .flat_map(|(group, group_timers)| group_timers.dead.iter().map(move |job| (group, job)));
         let dead = dead
-            .filter(|(group, (offset, _))| is_free(group, **offset))
+            .filter(|(group, (offset, _))| !self.has_result(group, **offset))
             // Its driver may never return, and failed writes would delay those of live jobs.
             .filter(|(group, (offset, _))| !replica.fed_jobs.is_missing(group, **offset))
             .map(|(group, (offset, attempt))| EndedJob { group: group.clone(), offset: *offset, attempt: *attempt });
@@ -56,7 +55,7 @@ impl Finalizer {
         // A job may expire for one group while another runs it. The first result wins, so let that worker go first.
         let is_leased = |offset| shared.state.live_queues().any(|(_, queue)| queue.leases().get(offset).is_some());
         let withdrawn = shared.state.jobs().withdrawn().keys();
-        let withdrawn = withdrawn.filter(|offset| is_free("", **offset) && !is_leased(**offset));
+        let withdrawn = withdrawn.filter(|offset| !self.has_result("", **offset) && !is_leased(**offset));
         let withdrawn = withdrawn.map(|offset| EndedJob { group: String::new(), offset: *offset, attempt: 0 });
         let jobs: Vec<_> = dead.chain(withdrawn).take(BATCH_COUNT_MAX).collect();
         drop(shared);
@@ -65,31 +64,45 @@ impl Finalizer {
         }
     }
 
+    /// Whether the job has its result and only waits to leave the queue of `group`.
+    pub(crate) fn has_result(&self, group: &str, offset: u64) -> bool {
+        self.finalized.iter().any(|job| job.offset == offset && job.group == group)
+    }
+
+    /// Whether the next entry records the job as cancelled.
+    pub(crate) fn records_cancellation(&self, offset: u64) -> bool {
+        self.cancelled.contains(&offset)
+    }
+
     /// Records the per-job outcome of the writes that were in flight.
     pub(crate) fn ended(&mut self, results: Vec<(EndedJob, Finalized)>) {
         self.running = None;
         let mut is_complete = true;
         for (job, finalized) in results {
             is_complete &= finalized != Finalized::Unwritten;
+            if finalized == Finalized::Cancelled {
+                self.cancelled.insert(job.offset);
+            }
             if finalized != Finalized::Unwritten {
-                self.finalized.push((job, finalized == Finalized::Cancelled));
+                self.finalized.push(job);
             }
         }
         let delay = if self.retry_at.is_none() { FIRST_RETRY_DELAY } else { RETRY_DELAY };
         self.retry_at = (!is_complete).then(|| Instant::now() + delay);
     }
 
-    /// Adds commands that remove the jobs whose results are stored, except those that still hold their key.
+    /// Adds commands that record the cancellations, and that remove the jobs whose results are stored, except those
+    /// that still hold their key.
     pub(crate) fn add_to(&self, entry: &mut Entry, timers: &Timers<'_>) {
+        for offset in &self.cancelled {
+            entry.jobs().cancelled.push(*offset);
+        }
         let mut finalized: BTreeMap<&str, BTreeMap<u64, u32>> = BTreeMap::new();
         let is_held = |job: &EndedJob| {
             timers.by_group.get(&job.group).is_some_and(|group_timers| group_timers.holds.contains(job.offset))
         };
-        for (job, is_cancelled) in self.finalized.iter().filter(|(job, _)| !is_held(job)) {
+        for job in self.finalized.iter().filter(|job| !is_held(job)) {
             finalized.entry(&job.group).or_default().insert(job.offset, job.attempt);
-            if *is_cancelled {
-                entry.jobs().cancelled.push(job.offset);
-            }
         }
         for (group, jobs) in finalized {
             if group.is_empty() {
@@ -100,14 +113,19 @@ impl Finalizer {
         }
     }
 
+    /// An applied entry has recorded these jobs as cancelled.
+    pub(crate) fn on_cancelled(&mut self, offsets: &[u64]) {
+        offsets.iter().for_each(|offset| _ = self.cancelled.remove(offset));
+    }
+
     /// The jobs have left the queue of `group`.
     pub(crate) fn forget(&mut self, group: &str, offsets: &BTreeSet<u64>) {
-        self.finalized.retain(|(job, _)| job.group != group || !offsets.contains(&job.offset));
+        self.finalized.retain(|job| job.group != group || !offsets.contains(&job.offset));
     }
 
     /// The whole queue of `group` is gone.
     pub(crate) fn forget_group(&mut self, group: &str) {
-        self.finalized.retain(|(job, _)| job.group != group);
+        self.finalized.retain(|job| job.group != group);
     }
 
     /// When the retry delay ends, if it is still running at `now`.

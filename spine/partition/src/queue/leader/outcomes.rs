@@ -37,6 +37,8 @@ impl QueueLeader<'_> {
             self.spans.on_steps(&jobs.steps);
             self.keep_recent(jobs.reports);
             self.finalizer.forget("", &jobs.ended.into_iter().collect());
+            self.finalizer.on_cancelled(&jobs.cancelled);
+            self.cancellations.on_cancelled(&jobs.cancelled);
             self.cancellations.on_withdrawn(&jobs.withdrawn, &outcome.withdrawn);
         }
         for pause in in_flight.pauses {
