@@ -139,9 +139,9 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     get:
       operationId: followJob
-      summary: Follow a job and the steps that it hands over to, as server-sent events
+      summary: Follow a job and the jobs that it hands over to, as server-sent events
       description: >-
-        Needs permission to read the results of each step. The last event is `end` or `failure`. If the response ends
+        Needs permission to read the results of each job. The last event is `end` or `failure`. If the response ends
         without either, repeat the request with the last id received.
       parameters:
         - { name: Last-Event-ID, in: header, schema: { type: string }, description: Resume after the event with this id. }
@@ -212,7 +212,7 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: retryJob
-      summary: Resubmit a job whose latest run failed or was dead-lettered, or the failed steps that it has handed over to
+      summary: Resubmit a job whose latest run failed or was dead-lettered, or the failed jobs that it has handed over to
       requestBody:
         content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if the job may have fired. }, rerun_steps: { $ref: "#/components/schemas/RerunSteps" } } } } }
       responses:
@@ -231,14 +231,14 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: cancelJob
-      summary: Cancel a job, or the open steps that it has handed over to
+      summary: Cancel a job, or the unfinished jobs that it has handed over to
       requestBody: { content: { application/json: { schema: { type: object, properties: { reason: { type: string } } } } } }
       responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
   /queues/{topic}/jobs/{partition}/{offset}/pipeline:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     get:
       operationId: getPipeline
-      summary: List the steps that a job has handed over to, and the members of their joins
+      summary: List the jobs that a job has handed over to, and the members of their joins
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Timeline" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -246,9 +246,9 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: retryPipeline
-      summary: Resume a failed pipeline at its failed steps
+      summary: Resume a failed pipeline at its failed jobs
       requestBody:
-        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if a step may have fired. }, rerun_steps: { $ref: "#/components/schemas/RerunSteps" } } } } }
+        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if a job may have fired. }, rerun_steps: { $ref: "#/components/schemas/RerunSteps" } } } } }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ChangedSteps" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -256,7 +256,7 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: cancelPipeline
-      summary: Cancel the open steps and members of a pipeline, except jobs that other callers share
+      summary: Cancel the unfinished jobs and members of a pipeline, except jobs that other callers share
       requestBody: { content: { application/json: { schema: { type: object, properties: { reason: { type: string } } } } } }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ChangedSteps" } } } }
@@ -1000,7 +1000,7 @@ paths:
 components:
   securitySchemes: { bearer: { type: http, scheme: bearer, bearerFormat: JWT } }
   parameters:
-    pipeline: { name: pipeline, in: query, schema: { type: boolean }, description: "By default, a job that has handed over has the state and result of its last step. With false, it has its own." }
+    pipeline: { name: pipeline, in: query, schema: { type: boolean }, description: "By default, a job that has handed over has the state and result of its pipeline's last job. With false, it has its own." }
     topic: { name: topic, in: path, required: true, schema: { type: string } }
     partition: { name: partition, in: path, required: true, schema: { type: integer } }
     offset: { name: offset, in: path, required: true, schema: { $ref: "#/components/schemas/Int64" } }
@@ -1072,8 +1072,8 @@ components:
         retry_of: { type: [string, "null"], description: The position of the run that it retries. }
         run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
         pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "Null unless it has handed over." }
-        handover: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }], description: "The job's own result, if that refers to its next step." }
-        step_of: { oneOf: [{ $ref: "#/components/schemas/JobRow" }, { type: "null" }], description: "For a later step or a member of a join, the job that started its pipeline." }
+        handover: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }], description: "The job's own result, if that refers to the next job." }
+        step_of: { oneOf: [{ $ref: "#/components/schemas/JobRow" }, { type: "null" }], description: "For a later job of a pipeline or a member of a join, the job that started its pipeline." }
         answer_schema: { description: "For a question, the JSON Schema that its answer must fit. Otherwise null." }
         answered_by: { type: [string, "null"], description: "For a question, the subject of the token that answered it." }
         dropped: { type: boolean, description: "It was dead-lettered, and its dead letter was dropped, so it cannot be retried." }
@@ -1086,7 +1086,7 @@ components:
       type: object
       description: The name of each server-sent event, with the schema of its data.
       properties:
-        step: { $ref: "#/components/schemas/OfStep", description: "The pipeline has reached this job, which may still be waiting." }
+        job: { $ref: "#/components/schemas/OfJob", description: "The pipeline has reached this job, which may still be waiting." }
         log:
           allOf:
             - { $ref: "#/components/schemas/OfAttempt" }
@@ -1096,11 +1096,11 @@ components:
                 text: { type: string, description: Continues the attempt's log. }
                 full: { type: boolean, description: "The log has reached its limit, and later output is dropped." }
         progress: { allOf: [{ $ref: "#/components/schemas/OfAttempt" }, { $ref: "#/components/schemas/Progress" }] }
-        item: { allOf: [{ $ref: "#/components/schemas/OfStep" }, { type: object, required: [item], properties: { item: { description: Any JSON value. } } }] }
-        restart: { $ref: "#/components/schemas/OfStep", description: Discard this step's items. Its next item is the first. }
+        item: { allOf: [{ $ref: "#/components/schemas/OfJob" }, { type: object, required: [item], properties: { item: { description: Any JSON value. } } }] }
+        restart: { $ref: "#/components/schemas/OfJob", description: Discard this job's items. Its next item is the first. }
         end:
           allOf:
-            - { $ref: "#/components/schemas/OfStep" }
+            - { $ref: "#/components/schemas/OfJob" }
             - type: object
               required: [state, result]
               properties:
@@ -1111,7 +1111,7 @@ components:
           description: "The stream cannot continue, for example because the token has expired. The job is not affected."
           required: [code, message]
           properties: { code: { type: string }, message: { type: string } }
-    OfStep: { type: object, required: [job], properties: { job: { $ref: "#/components/schemas/Position" } } }
+    OfJob: { type: object, required: [job], properties: { job: { $ref: "#/components/schemas/Position" } } }
     OfAttempt:
       type: object
       required: [job, group, attempt, worker, time_ms]
@@ -1176,10 +1176,10 @@ components:
         run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
         input: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
         result: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
-        pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "If the job has handed over. Its state, ended_ms and error are then those of the last step, and it has no result." }
+        pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "If the job has handed over. Its state, ended_ms and error are then those of the last job, and it has no result." }
     PipelineSummary:
       type: object
-      description: The last step of a job that has handed over.
+      description: The last job of a pipeline.
       required: [state, reason, step_count, last_step]
       properties:
         state: { enum: [open, succeeded, failed, cancelled, unknown] }
@@ -1193,7 +1193,7 @@ components:
       properties:
         position: { $ref: "#/components/schemas/Position" }
         state: { type: string }
-        handover: { type: boolean, description: Its result refers to the next step. }
+        handover: { type: boolean, description: Its result refers to the next job. }
         retried: { type: boolean }
         shared: { type: boolean, description: "Other callers may wait for it, so cancelling the pipeline spares it." }
         members: { type: [integer, "null"], description: "For the follow-up of a join, the number of its jobs." }
@@ -1215,8 +1215,8 @@ components:
             properties:
               step: { $ref: "#/components/schemas/Step" }
               depth: { type: integer }
-              continues: { type: boolean, description: An earlier step at this depth has handed over to it. }
-        partial: { type: boolean, description: "Steps are left out, such as those beyond 100 of a chain or 20 members of a join." }
+              continues: { type: boolean, description: An earlier job at this depth has handed over to it. }
+        partial: { type: boolean, description: "Jobs are left out, such as those beyond 100 of a chain or 20 members of a join." }
     ChangedSteps: { type: object, required: [changed], properties: { changed: { type: integer } } }
     AppReport:
       type: object
@@ -1294,7 +1294,7 @@ components:
         since: { type: string, description: "A timestamp (RFC 3339 or Unix milliseconds), or a duration ago such as 2h." }
         until: { type: string, description: As since. }
         where: { type: string, description: A CEL expression over `event` and its JSON payload `data`. }
-        pipeline: { type: boolean, description: "By default, state applies to the last step, failed steps are retried, and open steps are cancelled. False looks only at the jobs themselves. True also cancels the members of a selected follow-up." }
+        pipeline: { type: boolean, description: "By default, state applies to a pipeline's last job, its failed jobs are retried, and its unfinished ones are cancelled. False looks only at the jobs themselves. True also cancels the members of a selected follow-up." }
         reason: { type: string, description: For a cancellation. }
         refire: { type: boolean, description: Also retry the jobs of an exclusive queue that may have fired. }
         rerun_steps: { $ref: "#/components/schemas/RerunSteps" }
@@ -1358,11 +1358,11 @@ components:
         errors: { type: integer }
         latency_p50_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
         latency_p99_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
-        slo_state: { enum: [none, no_jobs, met, violated], description: By the version's own step. }
+        slo_state: { enum: [none, no_jobs, met, violated], description: By the version's own task. }
         final_slo_state: { enum: [none, no_jobs, met, unknown, violated], description: By the final outcomes. }
         outcomes:
           type: object
-          description: How the jobs ended, counting the steps that they handed over to.
+          description: How the jobs ended, counting the jobs that they handed over to.
           required: [succeeded, failed, open, unknown]
           properties:
             succeeded: { type: integer }
@@ -1390,7 +1390,7 @@ components:
       properties:
         topic: { type: string }
         action: { type: string }
-        jobs: { type: integer, description: The jobs in which a worker ran this step. }
+        jobs: { type: integer, description: The jobs in which a worker ran this queue's task. }
         diverged: { type: integer, description: "The jobs whose final results differ, and which first diverged here." }
     Comparison:
       type: object
@@ -1613,4 +1613,4 @@ components:
                   type: object
                   required: [name, old, new]
                   properties: { name: { type: string }, old: { type: [string, "null"] }, new: { type: [string, "null"] } }
-        diverged_at: { type: [string, "null"], description: "In a pipeline, the topic of the first step whose output changed." }
+        diverged_at: { type: [string, "null"], description: "In a pipeline, the topic of the first job whose output changed." }

@@ -218,7 +218,7 @@ test("events follow a handover and a restart, and resume after any id without a 
   const isReport = ({ event }: Message) => event === "log" || event === "progress";
   assert.deepEqual(
     seen.filter((it) => !isReport(it)).map(({ event, data }) => /"item":(.*)}$/.exec(data ?? "")?.[1] ?? event),
-    ["step", "step", '"stale"', "restart", '"<b>one</b>\\n"', "18446744073709551615", "end"],
+    ["job", "job", '"stale"', "restart", '"<b>one</b>\\n"', "18446744073709551615", "end"],
   );
   assert.match(String(seen.filter(isReport).map(({ data }) => data)), /drafting.*half/);
   assert.equal((JSON.parse(seen.at(-1)?.data ?? "") as Schemas["JobEvents"]["end"])?.state, "succeeded");
@@ -257,7 +257,7 @@ test("event streams are limited, leave room for requests, and end with their tok
   assert.match((await revoked.until()).at(-1)?.data ?? "", /revoked/);
   server.kill("SIGTERM");
   for (const { response, until } of streams)
-    assert.deepEqual([(await until()).map(({ event }) => event), response.complete], [["step"], true]);
+    assert.deepEqual([(await until()).map(({ event }) => event), response.complete], [["job"], true]);
 });
 
 test("the first valid answer to a question is stored under its subject", async () => {

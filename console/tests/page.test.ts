@@ -246,10 +246,10 @@ task("the overview lists a failed join as its pipeline, which a retry from any s
     .getByRole("row", { name: /count.jobs.*failed/ })
     .getByRole("link")
     .click();
-  await see("It is a step of the pipeline");
+  await see("It is part of the pipeline");
   rmSync(broken);
-  await press("Retry failed steps");
-  await see(/^3$/, page.locator("section", { has: page.getByRole("heading", { name: "Result of the last step" }) }));
+  await press("Retry failed jobs");
+  await see(/^3$/, page.locator("section", { has: page.getByRole("heading", { name: "Result of the last job" }) }));
   await open("failures?app=books");
   await see("No failures in the last 15m");
 });
@@ -542,7 +542,7 @@ task("a pipeline replay shows its verdict in the list, and where a job diverged"
   await open("replays");
   await see("fail", page.getByRole("row", { name: /^tags/ }));
   await open("replays/tags");
-  await see("tagger@2", page.getByRole("region", { name: "Steps" }));
+  await see("tagger@2", page.getByRole("region", { name: "Queues" }));
   await see("diverged at tag.jobs");
   await see("dog", page.locator("ins"));
   await see(/Run time: median/);

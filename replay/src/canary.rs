@@ -96,7 +96,7 @@ fn figure_lines(canary: &Canary) -> Vec<String> {
         let [old, new] = sides.map(|OutcomeCounts { succeeded, failed, open, unknown, .. }| {
             format!("{succeeded} succeeded, {failed} failed, {open} open, {unknown} unknown")
         });
-        vec![format!("final outcomes: new: {new}; old: {old}"), format!("this step alone: {attempts}")]
+        vec![format!("final outcomes: new: {new}; old: {old}"), format!("this task alone: {attempts}")]
     } else {
         vec![attempts]
     };

@@ -37,7 +37,7 @@ pub enum JobCommand {
         --follow continues with the jobs that it hands over to. It also prints each of those jobs, the items that they \
         yield and the outcome to standard error. That needs permission to read their results; without it, only the job's \
         own log is followed. The exit code does not depend on the outcome.\n\n\
-        With --json, the field `event` is report, step, item, restart or end.")]
+        With --json, the field `event` is report, job, item, restart or end.")]
     Logs(logs::LogsArgs),
     /// Print the results of the jobs that a follow-up job has waited for, in the order in which they were submitted
     #[command(after_help = "Example: arqon job results merge.jobs --id run-7 --json\n\n\

@@ -125,7 +125,7 @@ async fn messages(call: &Call, JobEvent { position, kind }: JobEvent) -> Result<
     let job = Value::from(format!("{topic}/{partition}/{offset}"));
     let id = Some(&position);
     Ok(match kind {
-        JobEventKind::Step => message("step", id, json!({ "job": job })),
+        JobEventKind::Job => message("job", id, json!({ "job": job })),
         JobEventKind::Restart => message("restart", id, json!({ "job": job })),
         JobEventKind::Report(report) => report_messages(&report, &job, &position),
         JobEventKind::Item(item) => {

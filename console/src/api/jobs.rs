@@ -213,7 +213,7 @@ async fn add_pipeline(call: &Call, job: &JobHandle, document: &mut Value, deadli
     if let Some(deadline) = deadline.filter(|_| follows)
         && let Some(waited) = until(call, deadline, pipelines::wait(job)).await
     {
-        call.warnings.ok("its last step", waited);
+        call.warnings.ok("the last job of its pipeline", waited);
     }
     let pipeline = call.warnings.ok("its pipeline", job.pipeline().await);
     let has_ended = pipeline.as_ref().is_some_and(|pipeline| pipeline.state() != PipelineState::Open);
@@ -257,8 +257,12 @@ async fn search_retry(call: &Call, job: &EventPosition, result: &Event) -> Resul
             // The id has the original offset, or in older records that of the delivery.
             for offset in BTreeSet::from([cause.offset, job.offset]) {
                 let job_id = Some(format!("retry-{}-{offset}", job.partition));
-                let filter =
-                    JobFilter { job_id, since: Some(before(result.time_ms)), step_only: true, ..Default::default() };
+                let filter = JobFilter {
+                    job_id,
+                    since: Some(before(result.time_ms)),
+                    ignores_handovers: true,
+                    ..Default::default()
+                };
                 if let Some(retry) = client.list_jobs(&job.topic, &filter, 1, None).await?.jobs.pop() {
                     return Ok(Some(EventPosition { partition: retry.partition, ..at_offset(job, retry.offset) }));
                 }
@@ -333,7 +337,7 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     };
     let delivered_at = failed.cause.as_ref().map_or(position.offset, |cause| cause.offset);
     let expression = Some(format!("event.partition == {} && event.offset == {delivered_at}", position.partition));
-    let filter = JobFilter { expression, since: Some(before(since_ms)), step_only: true, ..Default::default() };
+    let filter = JobFilter { expression, since: Some(before(since_ms)), ignores_handovers: true, ..Default::default() };
     let selected = client.failed_jobs(topic, &filter).await?.refire(true).rerun_steps(rerun_steps(&call)?);
     if selected.may_have_fired() > 0 && !call.flag("refire")? {
         return Err(Error::invalid("refire", "is required, because the job may have fired"));

@@ -34,7 +34,7 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
         return Err(Error::invalid("ended_since", "requires an outcome as the state"));
     }
     // A pipeline that has failed in that time has a step that has, so the handovers of all others need not be followed.
-    filter.step_only = filter.ended_since.is_some() && !filter.outcomes.contains(&Outcome::Succeeded);
+    filter.ignores_handovers = filter.ended_since.is_some() && !filter.outcomes.contains(&Outcome::Succeeded);
     let queues = match call.get("app") {
         Some(app) => {
             pipelines::queues_of(&arqon_replay::app::status(&mut call.control.clone(), app, &call.progress()).await?)
@@ -203,7 +203,7 @@ pub(super) async fn timeline(call: Call) -> Result<Value, Error> {
 /// Says which steps a command has left out.
 pub(super) fn skipped_text(skipped: &Skipped, verb: &str) -> Option<String> {
     let example = skipped.example.as_deref().unwrap_or_default();
-    (skipped.count > 0).then(|| format!("{} of the steps cannot be {verb}, such as {example}", skipped.count))
+    (skipped.count > 0).then(|| format!("{} of the jobs cannot be {verb}, such as {example}", skipped.count))
 }
 
 /// Names the app versions that will run the retries.
@@ -224,7 +224,7 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
 pub(super) async fn retry_steps(call: &Call, job: &JobHandle) -> Result<u64, Error> {
     let failed = call.client().failed_steps(job).await?.refire(true).rerun_steps(jobs::rerun_steps(call)?);
     if failed.may_have_fired() > 0 && !call.flag("refire")? {
-        return Err(Error::invalid("refire", "is required, because a failed step may have fired"));
+        return Err(Error::invalid("refire", "is required, because a failed job may have fired"));
     }
     let skipped = skipped_text(failed.skipped(), "retried");
     if failed.count() == 0 {
@@ -252,7 +252,7 @@ pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
     let cancelled = cancel_steps(&call, &jobs::named(&call)?).await?;
     match (cancelled.count, cancelled.shared_count) {
         (0, 0) => Err(Error::with_code("FAILED", "the pipeline has already ended")),
-        (0, _) => Err(Error::with_code("FAILED", "other callers share its open step; cancel that job itself")),
+        (0, _) => Err(Error::with_code("FAILED", "other callers share its unfinished job; cancel that job itself")),
         (changed, _) => Ok(json!({ "changed": changed })),
     }
 }

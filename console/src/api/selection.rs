@@ -40,7 +40,7 @@ pub(super) fn filter(call: &Call) -> Result<JobFilter, Error> {
         until: call.parse("until", parse_past_time)?,
         ended_since: call.parse("ended_since", parse_past_time)?,
         expression: text("where"),
-        step_only: !pipelines::is_followed(call)?,
+        ignores_handovers: !pipelines::is_followed(call)?,
         ..Default::default()
     };
     Ok(call.all("state").flat_map(|names| names.split(',')).try_fold(filter, JobFilter::state)?)

@@ -101,8 +101,11 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
 
 /// Offsets do not count jobs: a delayed job is appended again when it is due, and a duplicate takes an offset too.
 async fn job_count(call: &Call, topic: &str, since_ms: u64) -> Option<u64> {
-    let filter =
-        JobFilter { since: Some(UNIX_EPOCH + Duration::from_millis(since_ms)), step_only: true, ..Default::default() };
+    let filter = JobFilter {
+        since: Some(UNIX_EPOCH + Duration::from_millis(since_ms)),
+        ignores_handovers: true,
+        ..Default::default()
+    };
     let page = timeout(OFFSET_TIMEOUT, call.client().list_jobs(topic, &filter, JOB_LIST_COUNT_MAX, None)).await;
     page.ok()?.ok().filter(|page| page.cursor.is_none()).map(|page| page.jobs.len() as u64)
 }

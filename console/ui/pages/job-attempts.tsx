@@ -69,7 +69,7 @@ function addEvent(output: Output, { name, data, text }: JobEvent): void {
   const step = output.steps.get(data.job) ?? { attempts: new Map<string, Attempt>(), items: "", itemCount: 0 };
   output.steps.set(data.job, step);
   switch (name) {
-    case "step":
+    case "job":
       for (const position of [...output.steps.keys()].slice(1, -LATER_STEP_COUNT_MAX)) output.steps.delete(position);
       break;
     case "log": {
@@ -218,7 +218,7 @@ function Items({ step }: { step?: Step }): JSX.Element | null {
 function LaterStep({ position, step, state }: { position: string; step: Step; state?: string }): JSX.Element | null {
   if (step.attempts.size === 0 && step.itemCount === 0) return null;
   return (
-    <Card title="Later step" aside={<PositionLink position={position} />} flush>
+    <Card title="Later job" aside={<PositionLink position={position} />} flush>
       {[...step.attempts].toReversed().map(([key, attempt], index) => (
         <AttemptRow key={key} attempt={attempt} state={index === 0 ? state : undefined} isOpen={index === 0} />
       ))}

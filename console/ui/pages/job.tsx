@@ -50,7 +50,7 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
       {!ended && status?.wait && <Notice severity="info">{`Waiting: ${status.wait.message}`}</Notice>}
       {job.step_of && (
         <Notice severity="info">
-          It is a step of the pipeline <PositionLink position={job.step_of.position} />{" "}
+          It is part of the pipeline <PositionLink position={job.step_of.position} />{" "}
           <Badge state={job.step_of.state} />
         </Notice>
       )}
@@ -78,7 +78,7 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
             "Derived from": input?.cause && causeLink(input.cause),
             Parent: !input?.cause && jobLink(input?.headers["arqonbus-parent"]),
             "Handed over to": handover && jobLink(handover.headers["arqonbus-handover"]),
-            "Last step": pipeline?.last_step && <PositionLink position={pipeline.last_step.position} />,
+            "Last job": pipeline?.last_step && <PositionLink position={pipeline.last_step.position} />,
             Sweep: sweep && (
               <a href={link(`jobs/${parsePosition(input.position).topic}`, { where: sweepFilter(sweep) })}>{sweep}</a>
             ),
@@ -122,7 +122,7 @@ function Commands({
   const resubmit = async (refire: boolean, rerun_steps?: Schemas["RerunSteps"]): Promise<void> => {
     if (first) {
       const steps = await post(`${PATH}/pipeline/retry`, { ...parsePosition(first), refire, rerun_steps });
-      done(`Retried ${counted(steps.changed, "step")}.`, steps);
+      done(`Retried ${counted(steps.changed, "job")}.`, steps);
       go(link(`jobs/${first}`));
       return;
     }
@@ -156,7 +156,7 @@ function Commands({
     );
   const askToCancel = (): void =>
     ask({
-      title: `Cancel ${pipeline ? "all open steps of " : ""}${position}?`,
+      title: `Cancel ${pipeline ? "all unfinished jobs of " : ""}${position}?`,
       confirm: `Cancel ${noun}`,
       tone: "danger",
       body: <Field name="reason" label="Reason" placeholder="optional; stored in the job's result" />,
@@ -172,7 +172,7 @@ function Commands({
       )}
       {(canRetry || pipeline?.state === "failed") && !dropped && (
         <Command icon={RotateCcw} tone="primary" run={hasSteps ? askToRetry : retry}>
-          {first ? "Retry failed steps" : "Retry"}
+          {first ? "Retry failed jobs" : "Retry"}
         </Command>
       )}
     </>
@@ -233,7 +233,7 @@ export function Job({ position }: { position: string }): JSX.Element {
                 )}
               </Card>
               <Card
-                title={isQuestion ? "Answer" : job.pipeline ? "Result of the last step" : "Result"}
+                title={isQuestion ? "Answer" : job.pipeline ? "Result of the last job" : "Result"}
                 aside={job.result && <PositionLink position={job.result.position} />}
               >
                 <div class="stack">

@@ -67,10 +67,10 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
           String(filter.state) === "failed" &&
           `Dead letters are left out: retrying them needs admin:${topic}. `}
         {matched > 0 && (isRetry ? "Each runs again as a new job." : "This cannot be undone.")}{" "}
-        {matched > 0 && isRetry && "A pipeline resumes at its failed steps, which may be in other queues."}
+        {matched > 0 && isRetry && "A pipeline resumes at its failed jobs, which may be in other queues."}
         {!isRetry &&
           (filter.pipeline
-            ? "The steps that they have handed over to are cancelled too."
+            ? "The jobs that they have handed over to are cancelled too."
             : "To include jobs that have handed over, cancel from the Open tab.")}
       </p>
       {warnings.map((warning) => (

@@ -110,7 +110,7 @@ function countColumns({ old, new: next, score }: Status): (Column<Schemas["Canar
     { title: "Jobs", kind: "number", cell: (row) => count(row.jobs) },
     isFollowed && { title: "Succeeded", kind: "number", cell: (row) => <Count of={row.outcomes?.succeeded} /> },
     isFollowed && {
-      title: "Failed in any step",
+      title: "Failed in any task",
       kind: "number",
       cell: ({ outcomes: it }) => it && failures(it.failed, it.failed + it.succeeded),
     },
@@ -122,7 +122,7 @@ function countColumns({ old, new: next, score }: Status): (Column<Schemas["Canar
       cell: (row) => row.outcomes?.mean_score?.toFixed(3) ?? "–",
     },
     {
-      title: isFollowed ? "Failed in this step" : "Failures",
+      title: isFollowed ? "Failed in this task" : "Failures",
       kind: "number",
       cell: (row) => failures(row.failures, row.jobs),
     },

@@ -90,13 +90,13 @@ export function WorstGroup({ summary: { worst_group } }: { summary: Schemas["Com
 export function Steps({ steps }: { steps: Schemas["ReplayStep"][] }): JSX.Element | null {
   if (steps.length === 0) return null;
   return (
-    <Card title="Steps" flush>
+    <Card title="Queues" flush>
       <Table
-        label="Steps"
+        label="Queues"
         rows={steps}
         rowKey={(row) => row.topic}
         columns={[
-          { title: "Step", cell: ({ topic }) => <a href={topicLink(topic)}>{topic}</a> },
+          { title: "Queue", cell: ({ topic }) => <a href={topicLink(topic)}>{topic}</a> },
           { title: "Action", kind: "fill", cell: (row) => <span class="wrap">{row.action}</span> },
           { title: "Jobs that ran it", kind: "number", cell: (row) => <Count of={row.jobs} /> },
           { title: "First diverged here", kind: "number", cell: (row) => <Count of={row.diverged} tone="warn" /> },

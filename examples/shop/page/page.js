@@ -67,7 +67,7 @@ on(element("refund"), "submit", async (form, signal) => {
   const job = await submit("review", { refund });
   status.textContent = "In review";
   for await (const event of api().events(job, { signal })) {
-    if (event.kind === "step" && event.job !== job) await showQuestions(signal);
+    if (event.kind === "job" && event.job !== job) await showQuestions(signal);
     if (event.kind === "end") status.textContent = event.state === "succeeded" ? event.result.json() : event.state;
   }
 });

@@ -139,7 +139,7 @@ impl Score {
             format!("the scorer left {} unjudged, and every job needs a score ({error})", counted(self.unjudged, "job"))
         } else if self.assumed > 0 && (jobs < JOB_COUNT_MIN || loss_with_assumed > margin) {
             format!(
-                "the result of {} is unknown, because a step that is not run got other arguments; score those \
+                "the result of {} is unknown, because a task that is not run got other arguments; score those \
                  instead, as in calls.TASK[0].ARGUMENT",
                 counted(self.assumed, "job")
             )

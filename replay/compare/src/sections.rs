@@ -54,7 +54,7 @@ fn steps(markup: Markup, About { steps, .. }: &About) -> String {
     let rows = steps
         .iter()
         .map(|it| [markup.code(&it.topic), markup.sentence(&it.action), count(it.jobs), count(it.diverged)]);
-    markup.table(Some("Steps"), ["step", "in this replay", "jobs run", "diverged here"], 2..4, rows)
+    markup.table(Some("Queues"), ["queue", "in this replay", "jobs run", "diverged here"], 2..4, rows)
 }
 
 fn noise(markup: Markup, Summary { verdict, noise, .. }: &Summary) -> String {

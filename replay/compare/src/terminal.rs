@@ -25,7 +25,7 @@ const NOISY_PATH_COUNT_MAX: usize = 8;
 pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
     let mut lines = heading(about);
     lines.extend(classes(&summary.counts, colour));
-    lines.extend(about.steps.iter().flat_map(|step| wrapped(&format!("step {}", step.text()))));
+    lines.extend(about.steps.iter().flat_map(|step| wrapped(&format!("queue {}", step.text()))));
     lines.extend(worst(summary, colour));
     lines.extend(distributions(summary, colour));
     lines.extend(paths(summary, colour));

@@ -237,7 +237,7 @@ impl<'a> Tally<'a> {
                     self.found.warnings.push(format!("{topic} fails on the recorded input of job {job}: {error:?}"));
                 }
                 let reason = format!(
-                    "{topic} fails on an input that the old version recorded, because the step before it is not run"
+                    "{topic} fails on an input that the old version recorded, because the task before it is not run"
                 );
                 self.comparison.put_partial(job, calls_before(topic, ran, old, new).each_ref(), &reason)
             }

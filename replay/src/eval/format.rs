@@ -153,7 +153,7 @@ pub(super) fn encode(case: &Case) -> Result<String, serde_json::Error> {
 pub(super) fn decode(line: &str, header: &Header) -> Result<Case, String> {
     let stored: StoredCase = serde_json::from_str(line).map_err(problem_of)?;
     if digest_of(&stored.steps).map_err(problem_of)? != stored.sha256 {
-        return Err("the steps do not match their sha256; restore the line, and edit only \"expected\"".to_owned());
+        return Err("\"steps\" does not match its sha256; restore the line, and edit only \"expected\"".to_owned());
     }
     let expected = stored.expected.map(|raw| parse::<Value>(raw.get())).transpose().map_err(problem_of)?;
     if expected.as_ref().is_some_and(|expected| !expected.is_object()) {
@@ -164,7 +164,7 @@ pub(super) fn decode(line: &str, header: &Header) -> Result<Case, String> {
     let job = Job { partition: source.input.partition, offset: source.input.offset };
     if job.to_string() != stored.job || *source.input.topic != *header.shape.source {
         let expected = format!("{}/{}", header.shape.source, stored.job);
-        return Err(format!("the first step is {}/{job}, expected {expected}", source.input.topic));
+        return Err(format!("steps[0] is {}/{job}, expected {expected}", source.input.topic));
     }
     let is_imported = header.selection.is_none();
     if is_imported && (steps.len() > 1 || source.result.is_some()) {
@@ -182,13 +182,15 @@ fn check_tree(steps: &[Step]) -> Result<&Step, String> {
             Some(parent) => parent < index && step.via != Via::Source,
         };
         if !is_linked {
-            return Err(format!("step {index} has an invalid parent: each step but the source follows an earlier one"));
+            return Err(format!(
+                "steps[{index}] has an invalid parent: each element but the source follows an earlier one"
+            ));
         }
         if !links.insert((step.parent, &step.via)) {
-            return Err(format!("step {index} has the same parent and via as an earlier step"));
+            return Err(format!("steps[{index}] has the same parent and via as an earlier element"));
         }
     }
-    steps.first().ok_or_else(|| "the job has no steps".to_owned())
+    steps.first().ok_or_else(|| "\"steps\" is empty".to_owned())
 }
 
 impl StoredStep {

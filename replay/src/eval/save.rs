@@ -115,7 +115,7 @@ fn mark_recorded(shape: &mut Shape, name: &str) -> Result<(), Error> {
         return Ok(());
     }
     let queues = shape.queues.keys().cloned().collect::<Vec<_>>().join(", ");
-    Err(Error::invalid_argument(format!("--recorded {name:?} is not a step of the pipeline, which has {queues}")))
+    Err(Error::invalid_argument(format!("--recorded {name:?} is not a task of the pipeline, which has {queues}")))
 }
 
 async fn expected_of(client: &Client, case: &Case, expected: &Expected) -> Result<Option<Value>, Error> {

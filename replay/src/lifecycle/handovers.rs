@@ -37,7 +37,7 @@ impl Handover {
         let last = pipeline.steps.last().and_then(|step| step.result.as_ref());
         let is_other_version = last.is_some_and(|last| last.operator_version != own.operator_version);
         if pipeline.state() == PipelineState::Failed && own.attempt > 1 && is_other_version {
-            return Err("its failed step may come from an earlier attempt on another version");
+            return Err("its failed job may come from an earlier attempt on another version");
         }
         Ok(pipeline.state())
     }

@@ -108,7 +108,7 @@ impl Case {
             step.recording = stored.into_recording();
             size += step.size();
             if size > TRACE_SIZE_MAX {
-                *unjudged = Some(format!("the pipeline's steps have more than {} MiB", TRACE_SIZE_MAX >> 20));
+                *unjudged = Some(format!("the pipeline's jobs have more than {} MiB", TRACE_SIZE_MAX >> 20));
             }
         }
         Ok(())

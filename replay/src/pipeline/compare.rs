@@ -80,7 +80,7 @@ async fn add_new_runs(client: &Client, trials: &Trials, tally: &mut Tally<'_>) -
             compared.push(job);
         }
     }
-    tally.warn(unaffected_count, "reached no step that this replay runs, and did not count");
+    tally.warn(unaffected_count, "reached no task that this replay runs, and did not count");
     for (edge, count) in edited_counts {
         tally.found.warnings.push(format!(
             "edge {edge} no longer derives the recorded output of {}, so differences may come from an edit of the \
@@ -97,7 +97,7 @@ fn conflict_of(trial: &Trial, claims: &mut Claims) -> Option<String> {
     for Claim { topic, job_id, input_hash } in &trial.claims {
         if claims.entry((topic.clone(), job_id.clone())).or_insert(*input_hash) != input_hash {
             conflict = Some(format!(
-                "its step in {topic} would not run: an earlier step with other arguments has the job id {job_id:?}"
+                "its job in {topic} would not run: an earlier job with other arguments has the job id {job_id:?}"
             ));
         }
     }

@@ -80,7 +80,7 @@ impl Runner {
                 }
             });
         }
-        feeding.next().await.unwrap_or_else(|| Error::failed("the plan runs no step"))
+        feeding.next().await.unwrap_or_else(|| Error::failed("the plan runs no task"))
     }
 
     /// The missing workers that open jobs wait for. Empty if there are none.

@@ -57,7 +57,7 @@ pub async fn check_declarations(connect: &dyn Connector, plan: &Plan) -> Result<
     safety::require_declared(
         &operators,
         &versions,
-        &format!(", or keep a step's results with --recorded STEP{effects}"),
+        &format!(", or keep a task's results with --recorded TASK{effects}"),
     )
 }
 
@@ -73,6 +73,6 @@ fn subject(plan: &Plan) -> Result<Operator, Error> {
     }
     let queues = &plan.shape.queues;
     let new = runs.iter().find(|(topic, it)| queues.get(*topic).is_none_or(|queue| queue.version != it.version));
-    let first = new.or(runs.first()).ok_or_else(|| Error::invalid_argument("the plan runs no step"))?;
+    let first = new.or(runs.first()).ok_or_else(|| Error::invalid_argument("the plan runs no task"))?;
     Ok(first.1.clone())
 }

@@ -105,7 +105,7 @@ impl Trial {
         let is_planned = |step: &Step| matches!(plan.steps.get(&*step.input.topic), Some(Action::Run { .. }));
         let ran: BTreeSet<_> = new.steps.iter().filter(|step| step.has_run).map(|step| &*step.input.topic).collect();
         let refused = new.steps.iter().find(|step| ran.is_empty() && is_planned(step));
-        let refused = refused.map(|step| format!("no step was run: {} is not replay_safe", step.input.topic));
+        let refused = refused.map(|step| format!("no task was run: {} is not replay_safe", step.input.topic));
         let mut trial = Self {
             partition: case.job.partition,
             offset: case.job.offset,

@@ -34,7 +34,7 @@ const HANDOVER_COUNT_MAX: usize = 1_000;
 
 /// Runs the steps that follow from the source event of `recorded`: on the new version, or after its run on the old one.
 pub(super) async fn walk(case: &OpenCase<'_>, recorded: &Trace, new: Option<&Trace>) -> Result<Trace, Error> {
-    let source = recorded.steps.first().ok_or_else(|| Error::failed("a case has no steps"))?;
+    let source = recorded.steps.first().ok_or_else(|| Error::failed("a case has no jobs"))?;
     let step = Step { result: None, has_run: false, recording: Vec::new(), ..source.clone() };
     if recorded.unjudged.is_some() {
         return Ok(Trace { steps: vec![step], unjudged: recorded.unjudged.clone() });
@@ -193,7 +193,7 @@ impl Stop {
     /// A job that is invalid would stop every driver again, so it ends only its own case.
     fn of(error: Error, topic: &str) -> Self {
         match error.code() {
-            "INVALID" | "DAMAGED" => Self::Unjudged(format!("a step of {topic} cannot be replayed: {error}")),
+            "INVALID" | "DAMAGED" => Self::Unjudged(format!("a job of {topic} cannot be replayed: {error}")),
             _ => Self::Failed(error),
         }
     }
@@ -286,9 +286,9 @@ impl Walk<'_> {
 
     fn check_limits(&self, depth: usize, handover_count: usize) -> Result<(), String> {
         if self.step_count.fetch_add(1, Relaxed) >= STEP_COUNT_MAX {
-            Err(format!("the pipeline has more than {STEP_COUNT_MAX} steps"))
+            Err(format!("the pipeline has more than {STEP_COUNT_MAX} jobs"))
         } else if self.size.load(Relaxed) > TRACE_SIZE_MAX {
-            Err(format!("the pipeline's steps have more than {} MiB", TRACE_SIZE_MAX >> 20))
+            Err(format!("the pipeline's jobs have more than {} MiB", TRACE_SIZE_MAX >> 20))
         } else if depth > DEPTH_MAX {
             Err(format!("joins and edges nest more than {DEPTH_MAX} deep"))
         } else if handover_count > HANDOVER_COUNT_MAX + 10 * self.recorded.steps.len() {

@@ -20,9 +20,9 @@ export interface HttpOptions {
 /** A receipt of `publish`, or `TOPIC/PARTITION/OFFSET`. */
 export type JobReference = Receipt | string;
 
-/** An event of a pipeline. `job` is the reference of its step. The type of an item is not checked. */
+/** An event of a pipeline. `job` is the reference of its job. The type of an item is not checked. */
 export type JobEvent<Item = unknown> = { job: string } & (
-  | { kind: "step" }
+  | { kind: "job" }
   | { kind: "log"; text: string; attempt: number; worker: string }
   /** `total` is 0 if it is unknown. */
   | { kind: "progress"; done: number; total: number; message: string; attempt: number }
@@ -237,7 +237,7 @@ function jobPath(job: JobReference): string {
 /** None for a kind of event that a later server has added. */
 function jobEventsOf<Item>({ event: kind = "", data }: EventSourceMessage): JobEvent<Item>[] {
   if (kind === "failure") throw errorOf(JSON.parse(data) as ErrorDocument);
-  if (!["step", "log", "progress", "item", "restart", "end"].includes(kind)) return [];
+  if (!["job", "log", "progress", "item", "restart", "end"].includes(kind)) return [];
   const fields = JSON.parse(data) as { done?: string; total?: string; result?: EventDocument | null };
   const converted = {
     ...(kind === "progress" && { done: Number(fields.done), total: Number(fields.total) }),

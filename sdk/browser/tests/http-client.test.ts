@@ -57,7 +57,7 @@ test("events resume after the last id, and none is lost or repeated", async (con
   const log = message("log", "", { text: "é" });
   const { api, requests } = await serve(
     context,
-    stream("end", message("step", "1"), log, "id: 2\nevent: prog"),
+    stream("end", message("job", "1"), log, "id: 2\nevent: prog"),
     (response) => response.writeHead(502).end("<h1>Bad Gateway</h1>"),
     json(503, { code: "TIMED_OUT", message: "" }),
     stream("reset"),
@@ -65,7 +65,7 @@ test("events resume after the last id, and none is lost or repeated", async (con
     stream("stay open", message("end", "4", { state: "gone", result: null })),
   );
   assert.deepEqual(await all(api.events({ topic: "a.jobs", partition: 0, offset: 7 })), [
-    { kind: "step", job: JOB },
+    { kind: "job", job: JOB },
     { kind: "log", job: JOB, text: "é" },
     { kind: "progress", job: JOB, done: 1, total: 0 },
     { kind: "end", job: JOB, state: "gone", result: undefined },

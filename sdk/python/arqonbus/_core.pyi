@@ -613,7 +613,7 @@ class JobHandle:
         """Waits for the result, through any handovers. Returns `settled` or `gone` if there is none."""
     def sweep_result(self) -> Pending[tuple[Event | str, str | None]]:
         """The same, with the operator version of the job's own result."""
-    def step_result(self) -> Pending[Event | str]:
+    def own_result(self) -> Pending[Event | str]:
         """Waits for the job's own result, which may be a handover."""
     def follow(self, result: Event | None, timeout: float) -> Pending[tuple[JobHandle, Event | str | None]]:
         """Follows the handovers of a job that has ended. Returns the last step, and how it ends within `timeout`."""

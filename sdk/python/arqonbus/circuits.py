@@ -62,7 +62,7 @@ class Circuits:
         return list(self._admin.run("list_circuits")["circuits"])
 
     def describe(self, name: str) -> dict[str, Any]:
-        """Returns a circuit with the `state`, `lag` and `problems` of each of its `edges` (steps)."""
+        """Returns a circuit with the `state`, `lag` and `problems` of each of its `edges`."""
         return dict(self._admin.run("describe_circuit", name=name))
 
     def pause(self, name: str, edge: str | None = None) -> dict[str, Any]:

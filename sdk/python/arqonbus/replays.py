@@ -366,7 +366,7 @@ class Diff:
         yield title, [["reasons"], *reasons] if reasons else []
         if self.steps:
             names = ["topic", "action", "jobs", "diverged"]
-            yield "Steps", [names, *([_text(step[name]) for name in names] for step in self.steps)]
+            yield "Queues", [names, *([_text(step[name]) for name in names] for step in self.steps)]
         yield _run_time_text(self.run_time), []
         if verdict["paths"]:
             names = ["path", "status", "baseline_changed", "new_changed", "message"]

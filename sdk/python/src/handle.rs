@@ -128,9 +128,9 @@ impl JobHandle {
         Ok(Pending::new(async move { Ok(final_outcome(&job).await?.0) }))
     }
 
-    fn step_result(&self) -> PyResult<Pending> {
+    fn own_result(&self) -> PyResult<Pending> {
         let job = self.0.get()?.clone();
-        Ok(Pending::new(async move { job.step_result().await.map(Ended::from) }))
+        Ok(Pending::new(async move { job.own_result().await.map(Ended::from) }))
     }
 
     fn sweep_result(&self) -> PyResult<Pending> {
@@ -145,7 +145,7 @@ impl JobHandle {
         Ok(Pending::new(async move {
             let own = match known {
                 Some(own) => own,
-                None => job.step_result().await?,
+                None => job.own_result().await?,
             };
             let waited = if timeout.is_zero() { None } else { within(timeout, job.follow(own.clone(), true)).await };
             let (step, outcome) = match waited {
@@ -159,7 +159,7 @@ impl JobHandle {
 
 /// How a job ended after any handovers, and the operator version of its own result.
 pub async fn final_outcome(job: &arqon_sdk::JobHandle) -> Result<(Ended, Option<String>), Error> {
-    let mut outcome = job.step_result().await?;
+    let mut outcome = job.own_result().await?;
     let version = outcome.result().and_then(|result| result.operator_version()).map(str::to_owned);
     if outcome.result().is_some_and(|result| result.handover().is_some()) {
         outcome = Box::pin(job.follow(outcome, true)).await?.1.unwrap_or(JobOutcome::Gone);

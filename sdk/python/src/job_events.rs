@@ -45,7 +45,7 @@ impl JobEvents {
 
 fn fields(event: JobEvent) -> (&'static str, String, Option<Content>) {
     let (kind, content) = match event.kind {
-        JobEventKind::Step => ("step", None),
+        JobEventKind::Job => ("job", None),
         JobEventKind::Report(it) => ("report", Some(Content::Report((it.log, it.progress.map(Progress), it.attempt)))),
         JobEventKind::Item(json) => ("item", Some(Content::Item(json.into()))),
         JobEventKind::Restart => ("restart", None),

@@ -50,7 +50,7 @@ impl JoinedOutcomes {
     fn new(py: Python<'_>, client: &Client, follow_up: &Event, is_replayed: bool) -> PyResult<Self> {
         let outcomes = client.inner()?.joined_outcomes(follow_up.inner());
         // The Python package follows handovers, because it can wait for them.
-        let outcomes = outcomes.map_err(|failed| error::exception_for(py, &failed))?.step_only();
+        let outcomes = outcomes.map_err(|failed| error::exception_for(py, &failed))?.without_handovers();
         let outcomes = if is_replayed { outcomes.as_seen_by(follow_up.inner()) } else { outcomes };
         Ok(Self(ProcessLocal::new(Arc::new(Mutex::new(outcomes)))))
     }

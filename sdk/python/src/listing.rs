@@ -37,7 +37,7 @@ impl Filter {
             since: self.since_ms.map(time),
             until: self.until_ms.map(time),
             expression: self.expression,
-            step_only: !self.pipeline,
+            ignores_handovers: !self.pipeline,
             ..Default::default()
         };
         self.states.iter().try_fold(filter, |filter, name| filter.state(name))

@@ -101,7 +101,7 @@ def test_open_pipelines_block_completion_and_their_failures_count_after_a_crash(
         trial.steps.start()
         wait_until(lambda: "was rolled back" in cluster.run("replay", "status", trial.replay))
         status = cluster.run("replay", "status", trial.replay)
-        assert "steps that they handed over to" in status
+        assert "jobs that they handed over to" in status
         assert "final outcomes: new: 0 succeeded" in status
 
 

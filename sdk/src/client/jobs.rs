@@ -17,7 +17,7 @@ use crate::{
 impl Client {
     /// Lists up to `limit` (1 to 1,000) jobs of `topic`, newest first: by the time they ended if the filter has
     /// outcomes, and otherwise by the time they were submitted or became due. A job that has handed over comes with its
-    /// `pipeline`, unless the filter is [`JobFilter::step_only`].
+    /// `pipeline`, unless the filter is [`JobFilter::ignores_handovers`].
     ///
     /// A page scans for about one second at most. Pass its cursor to get the next page, until there is no cursor. If a
     /// partition runs out of time, its later pages may have jobs that are newer than some already returned.
@@ -40,7 +40,7 @@ impl Client {
         limit: u32,
         cursor: Option<&str>,
     ) -> Result<JobPage, Error> {
-        match filter.step_only {
+        match filter.ignores_handovers {
             true => listing::list(self.router(), filter.request(topic, limit)?, cursor).await,
             false => self.list_pipelines(topic, filter, limit, cursor).await,
         }

@@ -146,7 +146,7 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client, job: arqon_sdk::JobHandle) -> Result<(), arqon_sdk::Error> {
-    /// println!("{} steps are retried", client.failed_steps(&job).await?.retry().await?);
+    /// println!("{} jobs are retried", client.failed_steps(&job).await?.retry().await?);
     /// # Ok(()) }
     /// ```
     ///

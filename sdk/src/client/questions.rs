@@ -52,7 +52,7 @@ impl Client {
         if !self.describe_topic(topic).await?.has_questions() {
             return Err(Error::invalid("topic", format!("{topic} is not a queue of questions")));
         }
-        let filter = JobFilter { states: vec![JobState::Waiting], step_only: true, ..Default::default() };
+        let filter = JobFilter { states: vec![JobState::Waiting], ignores_handovers: true, ..Default::default() };
         let page = self.list_jobs(topic, &filter, limit, cursor).await?;
         let location = |job: &JobSummary| (job.partition, job.current_offset);
         let mut records = self.read_records(topic, page.jobs.iter().map(location).collect()).await?;

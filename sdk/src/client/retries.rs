@@ -139,7 +139,7 @@ impl Client {
     /// Jobs that [may have fired](Client::may_have_fired) are left out, unless [`FailedJobs::refire`] adds them.
     ///
     /// For a job that has handed over, or is the follow-up of a join, it selects the [`Client::failed_steps`], unless the
-    /// filter is [`JobFilter::step_only`].
+    /// filter is [`JobFilter::ignores_handovers`].
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
@@ -154,7 +154,7 @@ impl Client {
     pub async fn failed_jobs(&self, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
         let (mut runs, filter_error) = self.latest_failed_runs(topic, filter).await?;
         let mut selected = FailedJobs::new(self.clone(), filter_error, Skipped::default());
-        if !filter.step_only {
+        if !filter.ignores_handovers {
             selected = self.failed_pipelines(topic, filter).await?;
             // A pipeline may have steps in this queue.
             let steps: BTreeSet<Location> = selected.phases.iter().flat_map(Phase::runs).collect();
@@ -170,7 +170,11 @@ impl Client {
     /// The latest runs of the matching jobs, where those have failed themselves, and the first error of the filter.
     async fn latest_failed_runs(&self, topic: &str, filter: &JobFilter) -> Result<(FailedRuns, Option<String>), Error> {
         let filter = with_failed_outcomes(filter)?;
-        let all = JobFilter { outcomes: filter.outcomes.clone(), step_only: filter.step_only, ..Default::default() };
+        let all = JobFilter {
+            outcomes: filter.outcomes.clone(),
+            ignores_handovers: filter.ignores_handovers,
+            ..Default::default()
+        };
         let (mut runs, filter_error) = self.failed_runs(topic, &filter).await?;
         let unlinked = if runs.is_empty() { BTreeMap::new() } else { self.unlinked_retries(topic, &filter).await? };
         let mut selected: Vec<_> = runs.keys().copied().collect();
@@ -362,7 +366,7 @@ impl FailedJobs {
         let phases = self.client.phases_of(topic, runs).await?;
         for _ in phases.iter().map(Phase::count).sum::<u64>()..run_count {
             self.skipped
-                .add(None, format_args!("a step in {topic}: its dead letter was dropped or is no longer retained"));
+                .add(None, format_args!("a job in {topic}: its dead letter was dropped or is no longer retained"));
         }
         let mut added = Vec::new();
         for mut phase in phases {

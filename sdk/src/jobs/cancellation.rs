@@ -22,7 +22,7 @@ const ROUND_COUNT_MIN: u32 = 4;
 const GROWTH_TIME_MAX: Duration = Duration::from_secs(60);
 
 const NOT_STOPPED: &str = "the pipeline has not stopped; pause this queue, and cancel again";
-const UNMARKED: &str = "it was cancelled, but whether it had submitted another step is unknown, because its steps \
+const UNMARKED: &str = "it was cancelled, but whether it had submitted another job is unknown, because its jobs \
                         may have been stored without marks; check with `arqon trace`";
 
 /// What [`JobHandle::cancel_pipeline`] has done.
@@ -181,6 +181,6 @@ impl JobHandle {
         let Some(step) = step.filter(|step| step.state() == JobState::Done && step.result.is_none()) else {
             return false;
         };
-        matches!(self.step(step).step_result().boxed().await, Ok(JobOutcome::Settled))
+        matches!(self.step(step).own_result().boxed().await, Ok(JobOutcome::Settled))
     }
 }

@@ -22,7 +22,7 @@ type Batch = Vec<Result<JobEvent, Error>>;
 /// Something that has happened in a pipeline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobEvent {
-    /// Names the step that it belongs to, and resumes [`JobHandle::events`] after it.
+    /// Names the job that it belongs to, and resumes [`JobHandle::events`] after it.
     pub position: EventsPosition,
     /// What has happened.
     pub kind: JobEventKind,
@@ -31,8 +31,8 @@ pub struct JobEvent {
 /// See [`JobEvent`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobEventKind {
-    /// The pipeline has reached a step: the job itself, or one that it has handed over to. That may still be waiting.
-    Step,
+    /// The pipeline has reached a job: the first, or one that was handed over to. That may still be waiting.
+    Job,
     /// Log output, a progress report or both, of any attempt.
     Report(Box<wire::JobReport>),
     /// The next item, as JSON text.

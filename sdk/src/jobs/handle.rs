@@ -238,7 +238,7 @@ impl JobHandle {
     /// Only permanent errors: `TOPIC_RECREATED`, no permission to read the results, or `OFFSET_OUT_OF_RANGE` if nothing
     /// was published at this offset. After a handover, also those of [`JobHandle::final_result`].
     pub async fn result(&self) -> Result<JobOutcome, Error> {
-        let own = self.step_result().await?;
+        let own = self.own_result().await?;
         if !own.result().is_some_and(is_handover) {
             return Ok(own);
         }
@@ -249,7 +249,7 @@ impl JobHandle {
     ///
     /// # Errors
     /// Same as [`JobHandle::result`].
-    pub async fn step_result(&self) -> Result<JobOutcome, Error> {
+    pub async fn own_result(&self) -> Result<JobOutcome, Error> {
         match self.stored_result().await? {
             JobOutcome::Result(result) if result.headers.contains_key(LARGE_PAYLOAD_HEADER) => {
                 Box::pin(self.download(&result)).await
@@ -264,7 +264,7 @@ impl JobHandle {
         Ok(resolved.map_or(JobOutcome::Gone, JobOutcome::Result))
     }
 
-    /// Like [`JobHandle::step_result`], but a large payload stays a reference.
+    /// Like [`JobHandle::own_result`], but a large payload stays a reference.
     ///
     /// # Errors
     /// Same as [`JobHandle::result`].

@@ -32,7 +32,7 @@ impl JobHandle {
     /// # Errors
     /// Same as [`JobHandle::follow`], and [`Error::Invalid`] if a handover names no job.
     pub async fn final_result(&self) -> Result<(Self, JobOutcome), Error> {
-        self.follow_to_end(self.step_result().await?).await
+        self.follow_to_end(self.own_result().await?).await
     }
 
     pub(super) async fn follow_to_end(&self, own: JobOutcome) -> Result<(Self, JobOutcome), Error> {
@@ -48,7 +48,7 @@ impl JobHandle {
     /// retried counts with its latest run. Unless it `waits`, it stops at a step that has not ended, without an outcome.
     ///
     /// # Errors
-    /// As [`JobHandle::step_result`], for each step. [`Error::Invalid`] if the steps form a cycle.
+    /// As [`JobHandle::own_result`], for each step. [`Error::Invalid`] if the steps form a cycle.
     pub async fn follow(&self, mut outcome: JobOutcome, waits: bool) -> Result<(Self, Option<JobOutcome>), Error> {
         let mut step = self.clone();
         let mut visited = HashSet::new();
@@ -63,7 +63,7 @@ impl JobHandle {
             if !waits && !has_ended(&Box::pin(step.with_retries(|| step.describe())).await?) {
                 return Ok((step, None));
             }
-            outcome = Box::pin(step.step_result()).await?;
+            outcome = Box::pin(step.own_result()).await?;
         }
         Ok((step, Some(outcome)))
     }

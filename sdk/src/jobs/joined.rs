@@ -66,7 +66,7 @@ pub struct JoinedOutcomes {
     /// A replayed follow-up, until its `live_run` is looked up.
     replayed: Option<Box<Event>>,
     live_run: Option<LiveRun>,
-    is_step_only: bool,
+    ignores_handovers: bool,
 }
 
 /// When the live run of a follow-up started, and whether its join had timed out.
@@ -95,7 +95,7 @@ impl JoinedOutcomes {
             loaded,
             replayed: None,
             live_run: None,
-            is_step_only: false,
+            ignores_handovers: false,
         }
     }
 
@@ -108,8 +108,8 @@ impl JoinedOutcomes {
 
     /// Returns each job's own result, even if that is a [reference](Event::handover) to its next step.
     #[must_use]
-    pub fn step_only(self) -> Self {
-        Self { is_step_only: true, ..self }
+    pub fn without_handovers(self) -> Self {
+        Self { ignores_handovers: true, ..self }
     }
 
     /// The number of jobs in the join, including those already returned.
@@ -143,7 +143,7 @@ impl JoinedOutcomes {
         {
             *outcome = self.results.resolve(&self.router, result).await?.map_or(JobOutcome::Gone, JobOutcome::Result);
         }
-        if !self.is_step_only {
+        if !self.ignores_handovers {
             self.follow_next().await?;
         }
         Ok(self.loaded.pop_front())

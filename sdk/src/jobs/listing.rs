@@ -47,7 +47,7 @@ pub struct JobFilter {
     /// A CEL expression over the job, as in the filter of a replay.
     pub expression: Option<String>,
     /// Does not follow handovers, so a job that has handed over counts as succeeded.
-    pub step_only: bool,
+    pub ignores_handovers: bool,
 }
 
 /// One page of a listing.

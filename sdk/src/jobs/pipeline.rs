@@ -229,7 +229,7 @@ fn too_long((topic, partition, offset): &Location) -> Error {
 
 fn end_in_cycle(pipeline: &mut Pipeline) {
     pipeline.set_state(PipelineState::Unknown);
-    "its steps hand over in a cycle".clone_into(&mut pipeline.reason);
+    "its jobs hand over in a cycle".clone_into(&mut pipeline.reason);
     pipeline.incomplete = false;
 }
 

@@ -454,7 +454,7 @@ impl Job {
         // With time 0 the handle looks up the job's original offset, which is what results refer to.
         let handle = self.shared.session.job(topic.clone(), *partition, *job, 0);
         let result = match self.replay() {
-            None => timeout(RESULT_LOOKUP_TIMEOUT, handle.step_result()).await.ok(),
+            None => timeout(RESULT_LOOKUP_TIMEOUT, handle.own_result()).await.ok(),
             Some(_) => None,
         };
         match result {

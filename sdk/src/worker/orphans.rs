@@ -33,7 +33,7 @@ pub(super) async fn cancel_if_orphaned(session: &Session, job: &Event, link: &st
     let problem =
         job.with_retries(|| cancel(&job, &step).boxed()).await.unwrap_or_else(|error| Some(error.to_string()));
     if let Some(problem) = problem {
-        tracing::warn!(?job, ?step, %problem, "a handover was not stored, and its step may still run");
+        tracing::warn!(?job, ?step, %problem, "a handover was not stored, and its next job may still run");
     }
 }
 

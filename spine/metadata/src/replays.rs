@@ -347,7 +347,7 @@ impl MetadataState {
         let name = (command.tenant.clone(), command.name.clone());
         if spec(&replay).is_child() {
             let parent = &spec(&replay).parent;
-            return Err(invalid("name", format!("{:?} is a step of replay {parent}; change that one", command.name)));
+            return Err(invalid("name", format!("{:?} is part of replay {parent}; change that one", command.name)));
         }
         let ended = has_ended(&replay);
         match command.change() {

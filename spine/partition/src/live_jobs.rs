@@ -68,7 +68,7 @@ impl WorkerVersion<'_> {
         let name = format!("{}@{}", if self.app.is_empty() { self.operator_type } else { self.app }, self.version);
         if live_jobs == LiveJobs::Draining {
             return format!(
-                "{name} is draining, so it gets only the steps of its open pipelines; `arqon app status {app}` says \
+                "{name} is draining, so it gets only the jobs of its open pipelines; `arqon app status {app}` says \
                  when its workers can stop"
             );
         }

@@ -123,16 +123,16 @@ async fn the_sdk_follows_a_handover_unless_it_is_asked_for_one_step() {
         let page = client.list_jobs("a.jobs", filter, 10, None).await.unwrap();
         Vec::from_iter(page.jobs.iter().map(JobPage::state_name))
     };
-    let step_only = JobFilter { step_only: true, ..Default::default() };
+    let own = JobFilter { ignores_handovers: true, ..Default::default() };
     assert_eq!(states(&JobFilter::default().state("open").unwrap()).await, ["waiting"]);
-    assert_eq!(states(&step_only).await, ["succeeded"]);
+    assert_eq!(states(&own).await, ["succeeded"]);
 
     finish(&client, "b.jobs", Record { payload: r#"{"error": "broken"}"#.into(), ..Default::default() }).await;
     let job = client.job_at("a.jobs", 0, 0).unwrap();
     assert_eq!(job.result().await.unwrap().result().unwrap().job_error().unwrap(), "broken");
-    assert!(job.step_result().await.unwrap().result().unwrap().handover().is_some());
+    assert!(job.own_result().await.unwrap().result().unwrap().handover().is_some());
     assert_eq!(states(&JobFilter::default().state("failed").unwrap()).await, ["failed"]);
-    assert_eq!(client.failed_jobs("a.jobs", &step_only).await.unwrap().count(), 0);
+    assert_eq!(client.failed_jobs("a.jobs", &own).await.unwrap().count(), 0);
     let failed = client.failed_jobs("a.jobs", &JobFilter::default()).await.unwrap();
     assert_eq!(Vec::from_iter(failed.counts_by_topic()), [("b.jobs", 1)]);
 

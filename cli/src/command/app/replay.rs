@@ -36,7 +36,7 @@ pub struct ReplayArgs {
     #[arg(long = "pipeline", value_name = "TASK", conflicts_with = "skip")]
     pipelines: Vec<String>,
     /// Do not run this task or queue, and use its recorded results; repeatable
-    #[arg(long, value_name = "STEP", requires = "pipelines", conflicts_with = "skip")]
+    #[arg(long, value_name = "TASK", requires = "pipelines", conflicts_with = "skip")]
     recorded: Vec<String>,
     #[command(flatten)]
     connect: ConnectControl,

@@ -46,7 +46,7 @@ pub struct SaveArgs {
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
     /// Queue, task or worker that `arqon eval run` must never run; repeatable
-    #[arg(long, value_name = "STEP")]
+    #[arg(long, value_name = "TASK")]
     recorded: Vec<String>,
     /// CSV or JSON Lines file of expected values, with the column job_id or id
     #[arg(long, value_name = "FILE")]

@@ -44,7 +44,7 @@ pub struct RunArgs {
     #[arg(long = "operator", value_name = "[QUEUE=]NAME[@VERSION]")]
     operators: Vec<String>,
     /// Use the recorded results of this queue, task or worker instead of running it; repeatable
-    #[arg(long, value_name = "STEP")]
+    #[arg(long, value_name = "TASK")]
     recorded: Vec<String>,
     /// Also run the recorded version, to measure how much its results vary; start it with another --worker
     #[arg(long)]

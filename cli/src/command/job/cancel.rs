@@ -26,7 +26,7 @@ pub struct CancelArgs {
     json: bool,
 }
 
-/// Cancels a job, or the steps that it has handed over to.
+/// Cancels a job, or the jobs that it has handed over to.
 ///
 /// # Errors
 /// The job has already finished or does not exist, or the cluster is unreachable or rejects the request.
@@ -88,7 +88,8 @@ async fn cancel_pipeline(job: &JobHandle, args: &CancelArgs) -> Result<(), Failu
         true if count == 0 => change::unchanged(format_args!("the pipeline {position} is already cancelled")),
         true => output::line(summary),
         false if state == Some(PipelineState::Open) => Err(Failure::failed(format!(
-            "cannot cancel {position}: its open step is shared; find it with `arqon job show`, and cancel it directly"
+            "cannot cancel {position}: the unfinished job of its pipeline is shared; find it with `arqon job show`, \
+             and cancel it directly"
         ))),
         false => Err(Failure::failed(format!("cannot cancel {position}: the pipeline has already finished"))),
     }

@@ -40,8 +40,9 @@ impl FilterArgs {
     pub(super) fn filter(self, pipeline: &PipelineArgs) -> Result<JobFilter, Failure> {
         let Self { state, id: job_id, key, worker, since, until, expression } = self;
         let key = key.map(Into::into);
-        let step_only = pipeline.is_step_only();
-        let filter = JobFilter { job_id, key, worker, since, until, expression, step_only, ..Default::default() };
+        let ignores_handovers = pipeline.ignores_handovers();
+        let filter =
+            JobFilter { job_id, key, worker, since, until, expression, ignores_handovers, ..Default::default() };
         state.iter().try_fold(filter, |filter, name| filter.state(name)).map_err(naming_flag)
     }
 }

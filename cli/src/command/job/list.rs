@@ -79,7 +79,8 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     }
     warn_of(found.filter_error.as_deref());
     if args.json {
-        document["jobs"] = found.jobs.iter().map(|(topic, job)| job_document(topic, job, !filter.step_only)).collect();
+        document["jobs"] =
+            found.jobs.iter().map(|(topic, job)| job_document(topic, job, !filter.ignores_handovers)).collect();
         return output::json(&document);
     }
     let rows: Vec<Vec<String>> = found.jobs.iter().map(|(topic, job)| row(topic, job)).collect();

@@ -113,9 +113,9 @@ impl Printer {
     async fn event(&mut self, kind: JobEventKind) -> Result<(), Failure> {
         let (mut document, text) = match kind {
             JobEventKind::Report(report) => return self.report(*report).await,
-            JobEventKind::Step => {
+            JobEventKind::Job => {
                 self.delivery = None;
-                (json!({ "event": "step" }), format!("step {}", self.job))
+                (json!({ "event": "job" }), format!("job {}", self.job))
             }
             JobEventKind::Item(item) => (
                 json!({ "event": "item", "item": serde_json::from_slice::<Value>(&item).unwrap_or_default() }),

@@ -16,7 +16,7 @@ pub(super) struct PipelineArgs {
 }
 
 impl PipelineArgs {
-    pub(super) fn is_step_only(&self) -> bool {
+    pub(super) fn ignores_handovers(&self) -> bool {
         self.pipeline == Some(false)
     }
 }
@@ -58,7 +58,7 @@ pub(super) fn detail(pipeline: &Pipeline) -> String {
 }
 
 pub(super) fn print(pipeline: &Pipeline, all_steps: bool) -> Result<(), Failure> {
-    let count = output::counted(pipeline.step_count, "step");
+    let count = output::counted(pipeline.step_count, "job");
     output::line(format_args!("pipeline of {count}: {}, {}", pipeline.state().name(), escaped(&detail(pipeline))))?;
     if !all_steps {
         return Ok(());

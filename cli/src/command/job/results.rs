@@ -30,8 +30,8 @@ pub struct ResultsArgs {
 /// `--json`, also if one of the jobs has not succeeded.
 pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
     let (_client, mut outcomes) = open(&args).await?;
-    if args.pipeline.is_step_only() {
-        outcomes = outcomes.step_only();
+    if args.pipeline.ignores_handovers() {
+        outcomes = outcomes.without_handovers();
     }
     let mut failed_count = 0;
     let mut first_problem = None;

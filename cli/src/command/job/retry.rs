@@ -58,13 +58,13 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     output::warn_of_fired(fired, args.refire, "left out");
     let skipped = failed.skipped();
     if let Some(example) = &skipped.example {
-        eprintln!("arqon: {} cannot be retried, such as {}", output::counted(skipped.count, "step"), escaped(example));
+        eprintln!("arqon: {} cannot be retried, such as {}", output::counted(skipped.count, "job"), escaped(example));
     }
     let pins = if args.live { BTreeMap::new() } else { failed.pins().await? };
     warn_of_pins(&args.connect, &pins).await;
     let matched = failed.count();
     let has_other_queues = failed.counts_by_topic().keys().any(|queue| Some(*queue) != topic.split('/').next());
-    let mut counted = output::counted(matched, if has_other_queues { "failed step" } else { "failed job" });
+    let mut counted = output::counted(matched, "failed job");
     if has_other_queues {
         let queues =
             Vec::from_iter(failed.counts_by_topic().into_iter().map(|(queue, count)| format!("{count} in {queue}")));
@@ -102,8 +102,8 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     match (count, matched.saturating_sub(count)) {
         _ if skipped.count > 0 => Err(Failure::failed(format!(
             "retried {} of {topic}, and left out {}; submit those pipelines again under new job ids, or retry a \
-             follow-up without its members with --pipeline=false. A step that a restore has expired may have succeeded",
-            output::counted(count, "step"),
+             follow-up without its members with --pipeline=false. A job that a restore has expired may have succeeded",
+            output::counted(count, "job"),
             skipped.count
         ))),
         _ if args.json => Ok(()),

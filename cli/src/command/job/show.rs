@@ -37,7 +37,7 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let known = job.describe().await?;
     let is_over = matches!(known.state(), JobState::Done | JobState::Gone);
     let outcome = match is_over {
-        true => match job.step_result().await {
+        true => match job.own_result().await {
             Ok(outcome) => Some(outcome),
             // Permission to publish jobs does not imply permission to read results.
             Err(error) => {
@@ -63,7 +63,7 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     let (last, outcome) = match outcome.clone() {
         Some(own) if args.pipeline != Some(false) && result.and_then(Event::handover).is_some() => {
             last_step(&job, own).await.unwrap_or_else(|error| {
-                eprintln!("arqon: cannot read the result of the job's last step: {error}");
+                eprintln!("arqon: cannot read the result of the pipeline's last job: {error}");
                 (known.clone(), None)
             })
         }

@@ -105,7 +105,7 @@ fn print_record(VersionReport { record, figures, .. }: &VersionReport) -> Result
     let lines = [
         (record.changed_ms > 0).then(|| format!("  stage      {stage}, set by {subject:?} at {time}")),
         record.slo.map(|slo| format!("  SLO        {}", slo_text(&slo))),
-        (handovers > 0).then(|| format!("  outcomes   {outcomes}, counting the steps after {handovers} handovers")),
+        (handovers > 0).then(|| format!("  outcomes   {outcomes}, counting the jobs after {handovers} handovers")),
         record.load_test.as_ref().map(|test| format!("  load test  {}", load_test_text(test))),
     ];
     let lines: Vec<_> = lines.into_iter().flatten().collect();

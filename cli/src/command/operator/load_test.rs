@@ -91,7 +91,7 @@ pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     if args.allow_effects && !allows_handovers {
         // Otherwise a handover would prevent the record only after the effects have happened.
         return Err(Failure::usage(format!(
-            "{} is a task of an app, so --allow-effects needs --step-only; any step that its jobs hand over to runs as a \
+            "{} is a task of an app, so --allow-effects needs --step-only; any task that its jobs hand over to runs as a \
              live job, and is not tested",
             args.operator
         )));
@@ -265,7 +265,7 @@ async fn record(
     }
     if test.handover_count > 0 && !allows_handovers {
         return Err(Failure::failed(format!(
-            "the outcome is unknown, because a load test runs no step that a job hands over to; test each step's \
+            "the outcome is unknown, because a load test runs no task that a job hands over to; test each task's \
              operator with --step-only. Not recorded: {summary}"
         )));
     }

@@ -82,7 +82,7 @@ pub(super) fn evidence_lines(record: &wire::OperatorVersion) -> Vec<String> {
         line(success, "succeed")
     } else {
         format!(
-            "it is unknown whether {} succeed: {} handed over, and the load test ran no later step",
+            "it is unknown whether {} succeed: {} handed over, and the load test ran no later task",
             percent(slo.success_ppm),
             counted(test.handover_count, "job")
         )

@@ -45,7 +45,7 @@ type Ended = (JobOutcome, Option<String>);
 /// Waits for a job or, if it `follows` handovers, for its last step.
 pub(super) async fn wait_for(job: &JobHandle, follows: bool) -> Result<Ended, Error> {
     if !follows {
-        return Ok((job.step_result().await?, None));
+        return Ok((job.own_result().await?, None));
     }
     let (step, outcome) = job.final_result().await?;
     Ok((outcome, Some(position(&step).to_string())))

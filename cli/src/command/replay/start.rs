@@ -28,7 +28,7 @@ pub struct StartArgs {
     #[arg(long, value_name = "NAME")]
     circuit: Option<String>,
     /// Do not run this queue, task or worker of the pipeline, and use its recorded results; repeatable
-    #[arg(long, value_name = "STEP", requires = "steps")]
+    #[arg(long, value_name = "TASK", requires = "steps")]
     recorded: Vec<String>,
     /// Worker group whose recorded results are used, if a queue of the pipeline has several groups
     #[arg(long, value_name = "NAME", requires = "steps")]
@@ -136,9 +136,9 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
 
 async fn start_pipeline(args: StartArgs) -> Result<(), Failure> {
     let refusals = [
-        (args.allow_effects, "--allow-effects, because it may run a step twice; pass --recorded STEP"),
+        (args.allow_effects, "--allow-effects, because it may run a job twice; pass --recorded TASK"),
         (args.hold_bytes > 0, "--hold-bytes; raise the retention of its topics instead"),
-        (args.rate == Rate::Original, "--rate original; pass the jobs per second of each step"),
+        (args.rate == Rate::Original, "--rate original; pass the jobs per second of each queue"),
         (matches!(args.baseline, Some(Some(_))), "a version for --baseline, because it reruns the recorded versions"),
     ];
     if let Some((_, refusal)) = refusals.into_iter().find(|(applies, _)| *applies) {

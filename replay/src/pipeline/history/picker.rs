@@ -224,7 +224,7 @@ impl Candidates {
 }
 
 async fn newest(client: &Client, topic: &str, outcomes: Vec<Outcome>, count: usize) -> Result<Vec<JobSummary>, Error> {
-    let filter = JobFilter { outcomes, step_only: true, ..JobFilter::default() };
+    let filter = JobFilter { outcomes, ignores_handovers: true, ..JobFilter::default() };
     let count = count.clamp(1, JOB_LIST_COUNT_MAX as usize);
     let mut jobs = Vec::new();
     let mut cursor: Option<String> = None;

@@ -59,7 +59,7 @@ impl Tree {
 }
 
 fn too_large() -> Gap {
-    Gap::Unusable(format!("the recorded pipeline exceeds {STEP_COUNT_MAX} steps or {} MiB", TRACE_SIZE_MAX >> 20))
+    Gap::Unusable(format!("the recorded pipeline exceeds {STEP_COUNT_MAX} jobs or {} MiB", TRACE_SIZE_MAX >> 20))
 }
 
 fn not_retained(queue: &str) -> Gap {

@@ -90,7 +90,7 @@ impl Versions {
         }
         if topics.is_empty() {
             return Err(Error::invalid_argument(format!(
-                "--operator {new} is at no step of the pipeline ({}); name its queue, as in QUEUE={new}",
+                "--operator {new} serves no queue of the pipeline ({}); name its queue, as in QUEUE={new}",
                 listed(shape)
             )));
         }
@@ -140,7 +140,7 @@ impl Versions {
     pub(super) fn actions(&self, shape: &Shape, options: &PlanOptions) -> Result<BTreeMap<String, Action>, Error> {
         for name in &options.recorded {
             if !shape.queues.iter().any(|(topic, queue)| self.is_step(name, topic, queue)) {
-                let message = format!("--recorded {name:?} is no step of the pipeline, which has {}", listed(shape));
+                let message = format!("--recorded {name:?} is not a task of the pipeline, which has {}", listed(shape));
                 return Err(Error::invalid_argument(message));
             }
         }
@@ -194,13 +194,13 @@ impl Versions {
         for (topic, operator) in &self.named {
             if !self.named.iter().any(|(topic, other)| other == operator && is_run(topic)) {
                 let action = actions.get(topic).map_or_else(|| "no such queue".to_owned(), Action::to_string);
-                let message = format!("--operator {operator} would not run: {topic}: {action}; name another step");
+                let message = format!("--operator {operator} would not run: {topic}: {action}; name another queue");
                 return Err(Error::invalid_argument(message));
             }
         }
         if !actions.keys().any(is_run) {
             let steps: String = actions.iter().map(|(topic, action)| format!("; {topic}: {action}")).collect();
-            return Err(Error::invalid_argument(format!("the pipeline has no step that a replay may run{steps}")));
+            return Err(Error::invalid_argument(format!("the pipeline has no task that a replay may run{steps}")));
         }
         let has_other_baseline =
             |action: &Action| matches!(action, Action::Run { version, baseline: Some(old), .. } if old != version);
@@ -267,8 +267,8 @@ mod tests {
     fn a_plan_that_would_not_run_the_new_version_is_refused() {
         assert!(planned(&naming("rig"), &[], false).contains("rig@2 would not run"));
         assert!(planned(&naming("chunk"), &["chunk.jobs"], false).contains("chunk@2 would not run"));
-        assert!(planned(&naming("chunk"), &["embd"], false).contains("\"embd\" is no step"));
-        assert!(planned(&Versions::default(), &["chunk", "embed"], false).contains("no step that a replay may run"));
+        assert!(planned(&naming("chunk"), &["embd"], false).contains("\"embd\" is not a task"));
+        assert!(planned(&Versions::default(), &["chunk", "embed"], false).contains("no task that a replay may run"));
         assert!(naming("other").require_recorded_step(&shape()).is_err());
     }
 

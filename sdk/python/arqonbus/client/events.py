@@ -22,8 +22,8 @@ RawEvent = tuple[str, str, Any]
 class JobEvent:
     """Something that has happened in a pipeline."""
 
-    kind: Literal["step", "report", "item", "restart", "end"]
-    """A `step` is the job itself, or one that it has handed over to. After a `restart`, the items so far do not count."""
+    kind: Literal["job", "report", "item", "restart", "end"]
+    """A `job` is the job itself, or one that it has handed over to. After a `restart`, the items so far do not count."""
     id: str
     """Pass it as `after` to resume."""
     text: str = ""
@@ -41,7 +41,7 @@ class JobEvent:
 
     @property
     def job(self) -> str:
-        """The step that it belongs to, as `TOPIC/PARTITION/OFFSET`."""
+        """The job that it belongs to, as `TOPIC/PARTITION/OFFSET`."""
         return "/".join(self.id.split("/")[:3])
 
 
@@ -71,7 +71,7 @@ class EventReader:
                     events.append(JobEvent("item", event_id, value=read_item(content)))
                 case "end":
                     events.append(await self._end(wait, event_id, content, read_result))
-                case "step" | "restart":
+                case "job" | "restart":
                     events.append(JobEvent(kind, event_id))
         return events
 

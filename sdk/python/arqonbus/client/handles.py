@@ -138,7 +138,7 @@ class JobHandle(HandleBase):
         return self._core.cancel(reason).wait()
 
     def pipeline(self) -> Pipeline:
-        """Returns the steps that the job has handed over to so far, and the state of the last one."""
+        """Returns the jobs that this one has handed over to so far, and the state of the last one."""
         return pipeline_of(self._core.pipeline().wait())
 
     def cancel_pipeline(self, reason: str = "") -> CancelledPipeline:

@@ -43,7 +43,7 @@ class JobFilter(TypedDict, total=False):
     filter: str
     """A CEL expression over `event` and `data` (the payload), such as `data.epochs > 1`."""
     pipeline: bool
-    """By default, a job that has handed over has the state of its last step. `False` looks only at the job itself."""
+    """By default, a job has the state of its pipeline's last job. `False` looks only at the job itself."""
 
 
 @dataclass(frozen=True)
@@ -98,11 +98,11 @@ class FailedJobsBase:
         _warn_of(core.filter_error)
         warn_of_fired(topic, core.may_have_fired, refire)
         if self.skipped:
-            logger.warning("%s: steps that cannot be retried: %d, such as %s", topic, *core.skipped)
+            logger.warning("%s: jobs that cannot be retried: %d, such as %s", topic, *core.skipped)
 
     @property
     def skipped(self) -> int:
-        """How many steps of pipelines cannot be retried, because they or their members were cancelled, expired or lost."""
+        """How many jobs of pipelines cannot be retried, because they or their members were cancelled, expired or lost."""
         return self._core.skipped[0]
 
     @property
@@ -146,11 +146,11 @@ class AsyncFailedJobs(FailedJobsBase):
 
 
 def retry_all(steps: FailedJobs, live: bool, rerun_steps: RerunSteps) -> int:
-    """Retries the steps of pipelines, and then raises an error if others cannot be retried."""
+    """Retries the jobs of pipelines, and then raises an error if others cannot be retried."""
     count = steps.retry(live=live, rerun_steps=rerun_steps)
     skipped, example = steps._core.skipped
     if skipped:
-        raise BusError(f"steps retried: {count}; steps that cannot be: {skipped}, such as {example}", "INCOMPLETE")
+        raise BusError(f"jobs retried: {count}; jobs that cannot be: {skipped}, such as {example}", "INCOMPLETE")
     return count
 
 
@@ -272,7 +272,7 @@ class ListingMixin:
         )
 
     def failed_steps(self, job: JobHandle, *, refire: bool = False) -> FailedJobs:
-        """Selects the step at which a job's pipeline has failed, and for a join also its failed members, for `retry()`."""
+        """Selects the job at which a pipeline has failed, and for a join also its failed members, for `retry()`."""
         failed = _core.FailedJobs.of_pipeline(self._connection.core, job._core, refire)
         return FailedJobs(failed.wait(), job.location[0], refire)
 

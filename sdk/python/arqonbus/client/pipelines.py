@@ -1,4 +1,4 @@
-"""The state of a pipeline: a job and the steps that it has handed over to."""
+"""The state of a pipeline: a job and the jobs that it has handed over to."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from ..errors import BusError
 
 @dataclass(frozen=True)
 class PipelineStep:
-    """The latest run of one step. `bus.job_at(step.topic, step.partition, step.offset)` returns its handle."""
+    """The latest run of one job. `bus.job_at(step.topic, step.partition, step.offset)` returns its handle."""
 
     topic: str
     partition: int
     offset: int
     state: str
-    """As `ListedJob.state`. A step that has handed over has `succeeded`."""
+    """As `ListedJob.state`. A job that has handed over has `succeeded`."""
     time_ms: int
     """When it was submitted; 0 if it is no longer retained."""
     ended_ms: int | None
@@ -31,10 +31,10 @@ class PipelineStep:
 
 @dataclass(frozen=True)
 class Pipeline:
-    """A job and the steps that it has handed over to."""
+    """A job and the jobs that it has handed over to."""
 
     state: Literal["open", "succeeded", "failed", "cancelled", "unknown"]
-    """That of the last step. `failed` includes expired and dead-lettered steps."""
+    """That of the last job. `failed` includes expired and dead-lettered jobs."""
     steps: tuple[PipelineStep, ...]
     """The first 10,000 and the last."""
     step_count: int

@@ -111,7 +111,7 @@ class _Search:
         result = None
         # A job that seems to run may have stored its result a moment ago.
         if status["state"] in ("running", "ending", "done"):
-            (result,) = await self._gather([handle.step_result()])
+            (result,) = await self._gather([handle.own_result()])
         if not isinstance(result, _core.Event):
             raise BusError(f"{'/'.join(map(str, job))} has no result", "INCOMPLETE")
         return result

@@ -305,7 +305,7 @@ class Call(Generic[R_co]):
                 self._submit(None, members, retry_of=run)
                 return
         if differs:
-            message = "%s keeps its step %s/%d/%d, which has other arguments; submit a new job to use the new ones"
+            message = "%s keeps its next job %s/%d/%d, which has other arguments; submit a new job to use the new ones"
             logger.warning(message, job._execution, *run.location)
 
     def _differs_from(self, run: JobHandle) -> bool:

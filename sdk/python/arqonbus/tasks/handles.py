@@ -109,7 +109,7 @@ class TaskHandle(Generic[R_co]):
         return []
 
     def events(self, *, after: str | None = None, timeout: float | None = None) -> Iterator[JobEvent]:
-        """Yields the steps, reports, items and outcome of the pipeline, with typed values. See `JobHandle.events`."""
+        """Yields the jobs, reports, items and outcome of the pipeline, with typed values. See `JobHandle.events`."""
         reader, signature = EventReader(self._job._core, after, timeout), self._task._signature
         while events := run_blocking(reader.next(blocking, signature.decode_item, signature.decode_result)):
             yield from events
@@ -122,7 +122,7 @@ class TaskHandle(Generic[R_co]):
                 yield event
 
     def status(self) -> JobState:
-        """The job's state and progress. After a handover, those of the current step."""
+        """The job's state and progress. After a handover, those of the pipeline's current job."""
         return run_blocking(self._status(blocking))
 
     async def status_async(self) -> JobState:
@@ -146,7 +146,7 @@ class TaskHandle(Generic[R_co]):
         return JobState(**status)
 
     def logs(self, *, follow: bool = False) -> Iterator[JobReport]:
-        """Yields this job's log and progress reports; with `follow`, until it ends. Later steps have their own."""
+        """Yields this job's log and progress reports; with `follow`, until it ends. Later jobs have their own."""
         return self._job.logs(follow=follow)
 
     def logs_async(self, *, follow: bool = False) -> AsyncIterator[JobReport]:
@@ -168,7 +168,7 @@ class TaskHandle(Generic[R_co]):
         return decode(result)
 
     def cancel(self, reason: str = "") -> bool:
-        """Cancels the job, or after a handover the current step. Returns `False` if it was already done."""
+        """Cancels the job, or after a handover the pipeline's current job. Returns `False` if it was already done."""
         return run_blocking(self._cancel(blocking, reason))
 
     async def cancel_async(self, reason: str = "") -> bool:
@@ -183,7 +183,7 @@ class TaskHandle(Generic[R_co]):
         return step is not None
 
     def pipeline(self) -> Pipeline:
-        """The steps so far, and the state of the last one."""
+        """The pipeline's jobs so far, and the state of the last one."""
         return self._job.pipeline()
 
     async def pipeline_async(self) -> Pipeline:

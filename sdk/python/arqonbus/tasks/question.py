@@ -71,7 +71,7 @@ class QuestionHandle(TaskHandle[R]):
     async def _answered_by(self, wait: Wait) -> str | None:
         if (await wait(self._job._core.describe()))["state"] not in ("done", "gone"):
             return None
-        ended = await wait(self._job._core.step_result())
+        ended = await wait(self._job._core.own_result())
         return None if isinstance(ended, str) or ended.job_error or not ended.cause else ended.cause.operator_id
 
 

@@ -123,7 +123,7 @@ def test_save_selects_labels_and_never_overwrites(save, tmp_path):
     assert json.loads((tmp_path / "a/set.json").read_text())["shape"]["queues"]["total.jobs"]["not_run"]
 
     assert "no row has the id" in save(tmp_path / "c", "--to=1", f"--expected={labels}").stderr
-    assert "is not a step" in save(tmp_path / "c", "--to=1", "--recorded=totl").stderr
+    assert "is not a task" in save(tmp_path / "c", "--to=1", "--recorded=totl").stderr
     assert save(tmp_path / "c", "--to=3", "--filter=false").returncode != 0
     assert sorted(os.listdir(tmp_path)) == ["a", "b", "labels.csv"]
 
@@ -231,15 +231,15 @@ def with_a_later_parent(line):
     [
         (lambda line: line[:100], "2: invalid JSON"),
         (lambda line: "<<<<<<< HEAD", "2: invalid JSON"),
-        (lambda line: line.replace("größer", "kleiner"), "2: the steps do not match their sha256"),
+        (lambda line: line.replace("größer", "kleiner"), '2: "steps" does not match its sha256'),
         (lambda line: line.replace("{", '{"expcted":{},', 1), "2: unknown field `expcted`"),
         (lambda line: line.replace("{", '{"job":"0/9",', 1), "2: duplicate field `job`"),
         (lambda line: line.replace("{", '{"expected":{"a":1,"a":2},', 1), "2: duplicate field `a`"),
         (lambda line: line.replace("{", '{"expected":7,', 1), '2: "expected" must be an object'),
-        (lambda line: line.replace("0/1", "0/9", 1), "2: the first step is read.jobs/0/1"),
+        (lambda line: line.replace("0/1", "0/9", 1), "2: steps[0] is read.jobs/0/1"),
         (lambda line: f"{line}\n{line}", "3: job 0/1 is listed twice"),
         (lambda line: "", "3: the file ends after 2 jobs"),
-        (with_a_later_parent, "2: step 1 has an invalid parent"),
+        (with_a_later_parent, "2: steps[1] has an invalid parent"),
     ],
 )
 def test_a_damaged_job_is_refused_with_its_line(copy, damage, message):

@@ -175,7 +175,7 @@ def test_a_cancellation_ends_all_members_except_shared_ones(app, bus, arqon, tre
     assert [cancelled[field] for field in ("cancelled", "count", "shared")] == [True, 4, 1]
     assert job.cancel_pipeline() == CancelledPipeline(cancelled=0, shared=1)
     assert mapped.cancel_pipelines().cancelled == 1
-    with pytest.raises(BusError, match="its open step is shared"):
+    with pytest.raises(BusError, match="the unfinished job of its pipeline is shared"):
         arqon(f"job cancel {other.reference} --pipeline")
     with pytest.raises(BusError, match="it was cancelled"):
         arqon(f"job retry {job.reference} --yes")

@@ -83,7 +83,7 @@ def test_the_old_version_retires_while_a_question_is_open_and_the_new_one_contin
     code, output, errors = desk.arqon("job", "logs", waiting.reference, "--follow", "--json")
     events = [json.loads(line) for line in output.splitlines()]
     assert [it["item"] for it in events if it["event"] == "item"] == ["Refund", "paid"], errors
-    steps = [it["job"] for it in events if it["event"] == "step"]
+    steps = [it["job"] for it in events if it["event"] == "job"]
     assert [step.split("/")[0] for step in steps] == [f"{desk.name}-pay.jobs", f"{desk.name}-reply.jobs"]
     shown = json.loads(desk.arqon("job", "show", waiting.reference, "--pipeline", "--json")[1])
     assert [step["version"] for step in shown["pipeline"]["steps"]] == ["1", "2", "2"]

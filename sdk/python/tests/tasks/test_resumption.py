@@ -160,8 +160,8 @@ def test_no_join_is_retried_above_an_expired_member(app, bus, local_bus, chain):
     with pytest.raises(JobFailed):
         job.result()
     chain.broken.clear()
-    with pytest.raises(BusError, match=r"(?s)it has expired.*retried 1 step .* left out 3"):
+    with pytest.raises(BusError, match=r"(?s)it has expired.*retried 1 job .* left out 3"):
         local_bus.run("job", "retry", job.reference, "--yes")
-    with pytest.raises(BusError, match="steps retried: 0.*it has expired"):
+    with pytest.raises(BusError, match="jobs retried: 0.*it has expired"):
         job.retry_pipeline()
     assert len(list(bus.list_jobs(chain.collect.topic))) == 2

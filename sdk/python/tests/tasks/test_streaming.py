@@ -152,7 +152,7 @@ def test_events_follow_a_pipeline_and_resume_after_any_of_them(app):
     app.start()
     job = begin.submit("a b")
     events = list(job.events())
-    assert [event.kind for event in events] == ["step", "report", "step", "report", "item", "item", "end"]
+    assert [event.kind for event in events] == ["job", "report", "job", "report", "item", "item", "end"]
     assert [events[0].job, events[-1].job] == [job.reference, f"{words.topic}/0/0"]
     assert (events[1].text, events[3].progress.done) == ("starting\n", 1)
     assert (events[-1].outcome, events[-1].value) == ("succeeded", ["a", "b"])
@@ -196,7 +196,7 @@ def test_no_item_passes_a_policy_of_the_results_unseen(app, local_bus):
     local_bus.run("overseer", "bind", "mask-items", card._queue().results_topic)
     app.start()
     events = card.submit().events()
-    assert [next(events).kind, next(events).kind] == ["step", "report"]
+    assert [next(events).kind, next(events).kind] == ["job", "report"]
     may_end.set()
     assert [event.value for event in events] == ["#", "ok", ["#", "ok"]]
 

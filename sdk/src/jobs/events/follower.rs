@@ -135,7 +135,7 @@ impl Follower {
         if !is_resumed {
             self.switch_to(0);
             self.position = EventsPosition { topic: topic.into(), partition, offset: job.offset, ..Default::default() };
-            self.emit(JobEventKind::Step);
+            self.emit(JobEventKind::Job);
             self.flush().await;
         } else if self.position.is_end {
             return Ok(JobOutcome::Settled);

@@ -80,7 +80,7 @@ impl ReplayApi {
         let spec = replay_spec(published.state.replay(&session.tenant, &request.name)?);
         authorize(session, &Need::Topic(Verb::Admin, &spec.source))?;
         if !spec.is_child() {
-            return Err(invalid("name", format!("{:?} is not a step of a pipeline replay", request.name)));
+            return Err(invalid("name", format!("{:?} is not part of a pipeline replay", request.name)));
         }
         let own = published.state.artifacts_topic(&session.tenant, &spec.source).map_or("", |it| &it.config.name);
         request.jobs.iter().try_for_each(|job| authorize_references(session, job, own))?;

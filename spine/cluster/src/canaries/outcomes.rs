@@ -43,7 +43,7 @@ fn since(now: &OutcomeCounts, before: &OutcomeCounts) -> OutcomeCounts {
 
 fn failure_text(limits: &CanaryLimits, [old, new]: &Outcomes, [old_count, count]: [u64; 2]) -> String {
     format!(
-        "it failed {} of {count} jobs, counting the steps that they handed over to, and the old version {} of \
+        "it failed {} of {count} jobs, counting the jobs that they handed over to, and the old version {} of \
          {old_count}, the limit is {} percentage points more",
         new.failed,
         old.failed,
@@ -143,7 +143,7 @@ fn failure_objection(limits: &CanaryLimits, outcomes: &Outcomes) -> Option<Strin
     let is_behind = rate(started - new.succeeded, started) > rate(old_started - old.succeeded, old_started) + margin;
     (margin < 1.0 && (is_early || is_behind)).then(|| {
         format!(
-            "of its {started} jobs, {} handed over to steps that are still open and {} to unknown ones; the old \
+            "of its {started} jobs, {} handed over to jobs that are still open and {} to unknown ones; the old \
              version has {} and {} of {old_started}",
             new.open, new.unknown, old.open, old.unknown
         )

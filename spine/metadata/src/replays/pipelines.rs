@@ -89,17 +89,17 @@ impl MetadataState {
         let parent = self.replay(&new.tenant, name)?;
         let count = self.replays_of(&new.tenant).filter(|other| is_child_of(other, parent)).count();
         let (field, problem) = if new.is_pipeline() {
-            ("pipeline", "a step of a pipeline replay cannot have a plan of its own".to_owned())
+            ("pipeline", "a part of a pipeline replay cannot have a plan of its own".to_owned())
         } else if source.config.exclusive {
             ("source", format!("{:?} is exclusive, so a pipeline replay must use its recorded results", new.source))
         } else if new.effects && !spec(parent).effects {
-            ("effects", format!("replay {name} allows no effects, so its steps cannot have any"))
+            ("effects", format!("replay {name} allows no effects, so its parts cannot have any"))
         } else if has_ended(parent) {
             ("parent", format!("replay {name} has ended"))
         } else if !has_driver(parent, new.driver) {
             ("driver", format!("this client does not drive replay {name}; another one may have taken over"))
         } else if count >= limits::REPLAY_CHILD_COUNT_MAX {
-            ("parent", format!("replay {name} runs {count} steps, which is the limit; name some with --recorded"))
+            ("parent", format!("replay {name} runs {count} queues, which is the limit; name some with --recorded"))
         } else {
             return Ok(parent);
         };
@@ -113,7 +113,7 @@ impl MetadataState {
         let limit =
             if self.format() >= Feature::ManyReplays.format() { REPLAY_PLAN_SIZE_MAX } else { PLAN_SIZE_MAX_OLD };
         let problem = if size > limit {
-            format!("the plan has {size} bytes, the limit is {limit}; start at a later step")
+            format!("the plan has {size} bytes, the limit is {limit}; start at a later task")
         } else if total > REPLAY_PLAN_SIZE_TOTAL {
             format!(
                 "the plans of all replays would have {total} bytes, the limit is {REPLAY_PLAN_SIZE_TOTAL}; remove old \

@@ -14,12 +14,12 @@ use crate::JobsPartition;
 /// Enough for any queue, position and job id.
 const LINK_SIZE_MAX: usize = 2 * limits::JOB_ID_SIZE_MAX;
 
-const MISSING: &str = "its next step does not exist; that queue may have been deleted, re-created or restored";
-const NO_RESULT: &str = "its last step has no result, or that has expired";
+const MISSING: &str = "its next job does not exist; that queue may have been deleted, re-created or restored";
+const NO_RESULT: &str = "its last job has no result, or that has expired";
 const BAD_LINK: &str = "its handover is malformed, or names a queue to which its worker may not publish";
-const CYCLE: &str = "its steps hand over in a cycle";
-const DENIED: &str = "following it needs `read` on the results of its last step, and a permission on the next queue";
-const INCOMPLETE: &str = "it has more steps than one request follows, or a partition did not answer";
+const CYCLE: &str = "its jobs hand over in a cycle";
+const DENIED: &str = "following it needs `read` on the results of its last job, and a permission on the next queue";
+const INCOMPLETE: &str = "it has more jobs than one request follows, or a partition did not answer";
 
 /// Whether a link from the first queue to the second may be followed.
 pub(super) type Access<'a> = &'a (dyn Fn(&str, &str) -> bool + Sync);

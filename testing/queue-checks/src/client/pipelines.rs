@@ -185,7 +185,7 @@ impl Actor {
     async fn list(&self, topic: &str) -> Vec<wire::JobSummary> {
         let mut jobs = Vec::new();
         let mut cursor: Option<String> = None;
-        let filter = JobFilter { step_only: true, ..Default::default() };
+        let filter = JobFilter { ignores_handovers: true, ..Default::default() };
         loop {
             let Ok(page) = self.connection.list_jobs(topic, &filter, 500, cursor.as_deref()).await else {
                 sleep(RETRY_DELAY).await;
