@@ -394,6 +394,8 @@ async fn a_draining_node_stops_granting_and_rejects_waiting_workers() {
 async fn a_grant_is_limited_to_the_response_size() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
+    // The usual size limit would trim these jobs, because no group holds them yet.
+    jobs.configure(&facts(wire::TopicConfig { retention_bytes: 0, ..topic(JOBS) }));
     for at in 0..12u8 {
         let mut builder = BatchBuilder::new();
         builder.push(&Record { payload: vec![at; 1 << 20].into(), ..Default::default() }).unwrap();
