@@ -20,7 +20,7 @@ export interface HttpOptions {
 /** A receipt of `publish`, or `TOPIC/PARTITION/OFFSET`. */
 export type JobReference = Receipt | string;
 
-/** An event of a pipeline. `job` is the reference of its job. The type of an item is not checked. */
+/** An event of a pipeline. `job` names the job that it concerns. The type of an item is not checked. */
 export type JobEvent<Item = unknown> = { job: string } & (
   | { kind: "job" }
   | { kind: "log"; text: string; attempt: number; worker: string }

@@ -31,7 +31,7 @@ pub struct JobEvent {
 /// See [`JobEvent`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobEventKind {
-    /// The pipeline has reached a job: the first, or one that was handed over to. That may still be waiting.
+    /// The pipeline has reached its first job or a later one, which may still be waiting.
     Job,
     /// Log output, a progress report or both, of any attempt.
     Report(Box<wire::JobReport>),

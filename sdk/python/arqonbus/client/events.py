@@ -23,7 +23,7 @@ class JobEvent:
     """Something that has happened in a pipeline."""
 
     kind: Literal["job", "report", "item", "restart", "end"]
-    """A `job` is the job itself, or one that it has handed over to. After a `restart`, the items so far do not count."""
+    """`job` means that the pipeline has reached a job. After a `restart`, the items so far do not count."""
     id: str
     """Pass it as `after` to resume."""
     text: str = ""

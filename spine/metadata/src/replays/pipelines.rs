@@ -99,7 +99,10 @@ impl MetadataState {
         } else if !has_driver(parent, new.driver) {
             ("driver", format!("this client does not drive replay {name}; another one may have taken over"))
         } else if count >= limits::REPLAY_CHILD_COUNT_MAX {
-            ("parent", format!("replay {name} runs {count} queues, which is the limit; name some with --recorded"))
+            (
+                "parent",
+                format!("replay {name} runs {count} task versions, which is the limit; skip some with --recorded"),
+            )
         } else {
             return Ok(parent);
         };

@@ -57,7 +57,7 @@ enum Plan {
     Reject(Error),
     /// The job has already ended; `true` if it was cancelled.
     Done(bool),
-    /// Its result is already being written, or recorded as a cancellation.
+    /// Its result is being written, or is a cancellation that the next entry records.
     Wait(String),
     /// These groups have it leased or pending, under these attempts.
     End(Vec<(String, u32)>),
